@@ -302,7 +302,7 @@ _HEAVY_PARTS: Parts = {
     "heavy-large-model": ("a sharded fine-tune and its service", _files("e2e", "large_model")),
     "heavy-pytorch": (
         "PyTorch examples, and their failures",
-        _files("e2e", "diagnosis pytorch_examples recovery runtime"),
+        _files("e2e", "diagnosis pytorch_examples recovery runtime torchrun_example"),
     ),
     "heavy-gangs": (
         "real gangs, and shared directories",

@@ -1,9 +1,8 @@
-"""The examples `finetune` and `torchrun`, on nodes without PyTorch. They need PyPI and the Hub."""
+"""The example `finetune`, on nodes without PyTorch. It needs PyPI and the Hub."""
 
 import re
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +12,7 @@ from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.support.cluster import User
 from tests.support.examples import EXAMPLES
-from tests.support.registry import SYSTEM_PYTHON, busybox_layer, entry, layer, python_layer
+from tests.support.registry import SYSTEM_PYTHON
 from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
 
 TOOLS = EXAMPLES.with_name(".tools")
@@ -77,32 +76,3 @@ async def test_a_reclaimed_fine_tune_resumes_in_another_region(
     assert "model/model.safetensors" in [
         file.path async for file in user.client.list_outputs(str(task.name))
     ]
-
-
-def torch_files() -> dict[str, Path]:
-    """Return PyTorch and its dependencies from the tools' environment, by path in the image."""
-    (site,) = (TOOLS / "ml").glob("lib/python*/site-packages")
-    names = "torch|torchgen|functorch|sympy|mpmath|networkx|jinja2|markupsafe|filelock|fsspec"
-    wanted = re.compile(rf"({names}|setuptools|typing_extensions)([-./]|$)", re.IGNORECASE)
-    unused = re.compile(r"torch/(include/|test/|bin/test)")
-    paths = (str(path.relative_to(site)) for path in site.rglob("*") if path.is_file())
-    return {
-        f"usr/lib/python3/dist-packages/{path}": site / path
-        for path in paths
-        if wanted.match(path) and not unused.match(path)
-    }
-
-
-async def test_torchrun_on_two_nodes_in_containers(site: SoftwareCluster, user: User) -> None:
-    launcher = b"#!/usr/bin/python3\nfrom torch.distributed.run import main\nmain()\n"
-    torch = layer(entry("usr/bin/torchrun", launcher), host_files=torch_files())
-    site.registry.push("pytorch", busybox_layer(), python_layer(), torch)
-    directory = EXAMPLES / "torchrun"
-    spec = load_spec(directory / "task.yaml", {"run.image": f"{site.registry.address}/pytorch"})
-    task = await user.create(spec, base=directory)
-    ended = await user.wait(task, LONG_S)
-    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
-    assert len(set(ended.runs[-1].nodes)) == 2
-    for rank in (0, 1):
-        expected = f"rank {rank} of 2: weights [1.0, 2.0, 3.0, 4.0]"
-        assert expected.encode() in await user.logs(task, rank=rank)
