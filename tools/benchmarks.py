@@ -14,7 +14,7 @@ SMALL_RUNS: Mapping[str, str] = {
     "failover": "--kills 3",
     "fidelity": "--seconds 60",
     "forecast": "",
-    "goodput": "--seeds 1",
+    "goodput": "--seeds 2",
     "hostile": "--seconds 30",
     "inputs": "",
     "llm": "",
