@@ -3,10 +3,12 @@
 import os
 import tempfile
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from multiprocessing import get_context
 from pathlib import Path
+from typing import Any
 
 from obstore.store import S3Store
 
@@ -28,15 +30,21 @@ class DistantBucket:
 
     def put_all(self, objects: Mapping[str, bytes]) -> None:
         """Store objects by key."""
-        # With the default retries, because SeaweedFS can fail concurrent writes.
-        store = S3Store(config=self.s3.store.config, client_options={"allow_http": True})
-        with ThreadPoolExecutor(32) as pool:
-            list(pool.map(store.put, objects, objects.values()))
+        # obstore's threads would stay in the network namespace of the first bucket.
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
+            process.submit(_put_all, self.s3.store.config, dict(objects)).result()
 
     def received_bytes(self) -> int:
         """Return the bytes that have crossed the link to the site, with all headers."""
         table = Path("/proc/thread-self/net/dev").read_text(encoding="ascii")
         return int(table.partition("wan:")[2].split()[0])
+
+
+def _put_all(config: Any, objects: Mapping[str, bytes]) -> None:
+    # With the default retries, because SeaweedFS can fail concurrent writes.
+    store = S3Store(config=config, client_options={"allow_http": True})
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(store.put, objects, objects.values()))
 
 
 @contextmanager

@@ -50,9 +50,9 @@ def test_each_time_runs_once():
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("first", range(0, 200, 50))
+@pytest.mark.parametrize("first", range(0, 200, 10))
 def test_200_seeds(first):
-    run_seeds(range(first, first + 50))
+    run_seeds(range(first, first + 10))
 
 
 @pytest.mark.heavy
