@@ -15,7 +15,7 @@ import os
 import shlex
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -134,19 +134,27 @@ async def measure_yield(report: Report, cluster: RealCluster, rounds: int) -> No
             report.add(Figure(metric, max(delays), "s", "target: 10"))
 
 
-def on_this_machine(report: Report, rounds: int) -> None:
-    """Measure a development federation that has the production values of what matters here."""
+@contextmanager
+def one_node(fake_gpus: str) -> Iterator[RealCluster]:
+    """Run a development federation that has the production values of what matters here."""
     cluster = make_cluster(agents=1)
-    cluster.layout.save(replace(describe(agents=1), fake_gpus="H100:1"))
+    cluster.layout.save(replace(describe(agents=1), fake_gpus=fake_gpus))
     cluster.change(AGENT, "task", low_weight=True)
     cluster.change(AGENT, "capacity", cpu=str(len(os.sched_getaffinity(0))), memory="8GiB")
     cluster.change("region", "timing", heartbeat=f"{Timing().heartbeat_ms}ms")
     try:
         cluster.up()
-        asyncio.run(measure_speed(report, cluster, local_login, local_login, rounds))
-        asyncio.run(measure_yield(report, cluster, rounds))
+        yield cluster
     finally:
         cluster.end()
+
+
+def on_this_machine(report: Report, rounds: int) -> None:
+    """Measure the speed without a GPU, because a node keeps some of its cores for each one."""
+    with one_node(fake_gpus="") as cluster:
+        asyncio.run(measure_speed(report, cluster, local_login, local_login, rounds))
+    with one_node(fake_gpus="H100:1") as cluster:
+        asyncio.run(measure_yield(report, cluster, rounds))
 
 
 def in_debian(report: Report, rounds: int) -> None:
