@@ -8,6 +8,7 @@ A move costs its last save or 20 s of repeated work, the copy at 1 Gbit/s, and 3
 start. Figures are means over the seeds, except missed deadlines, which are summed.
 """
 
+import argparse
 import json
 import math
 import random
@@ -16,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from itertools import product
 from statistics import fmean
 
-from bench.harness import Figure, report
+from bench.harness import Figure, Report
 from bench.week import NODE
 from intertie.billing.pricing.prices import PriceList, PriceRule
 from intertie.billing.pricing.schedule import Schedule
@@ -42,7 +43,6 @@ REGIONS = {"east": (8, 2.4, 600), "west": (6, 1.8, 400), "europe": (0, 2.2, 400)
 """The hours by which the sun is ahead of UTC, the mean price, and the mean g CO2e/kWh with PUE."""
 NODES = 2
 DEVICE_KW = 0.5
-SEEDS = range(1, 6)
 LOADS = (0.4, 0.7)
 _HOURS = 21 * 24
 UNITS = {"cost": "EUR", "carbon": "kg", "completion": "h", "moves": "moves"}
@@ -166,9 +166,15 @@ def compare(objective: Objective, load: float, seed: int) -> list[dict[str, floa
 
 def main() -> int:
     """Run the study."""
-    out = report("savings", __doc__ or "")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
+    parser.add_argument("--seeds", type=int, default=5, help="number of seeds")
+    options = parser.parse_args()
+    if options.seeds < 1:
+        parser.error("--seeds must be at least 1")
+    out = Report("savings", options.output == "json")
     for objective, load in product((Objective.COST, Objective.CARBON), LOADS):
-        pairs = [compare(objective, load, seed) for seed in SEEDS]
+        pairs = [compare(objective, load, seed) for seed in range(1, options.seeds + 1)]
         for metric, unit in (UNITS | {"missed": ""}).items():
             once, moving = ([pair[side][metric] for pair in pairs] for side in (0, 1))
             name = f"{objective} at {load:.0%}: {metric}"

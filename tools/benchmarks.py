@@ -29,7 +29,7 @@ SMALL_RUNS: Mapping[str, str] = {
     "reports": "--charges 20000",
     "roundtrip": "",
     "routing": "",
-    "savings": "",
+    "savings": "--seeds 1",
     "scale": "--regions 10 --agents 20 --watch 5s --tasks 3000",
     "scaling": "",
     "sharing": "--weeks 3 --jobs default",
