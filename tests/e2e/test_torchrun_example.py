@@ -4,6 +4,7 @@ import json
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,7 +13,7 @@ from intertie.model.states import TaskState
 from tests.support.cluster import connect
 from tests.support.examples import EXAMPLES
 from tests.support.registry import busybox_layer, entry, layer, python_layer
-from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
+from tests.support.software_cluster import SoftwareCluster, software_cluster
 from tools.environment import ML_VENV
 
 LONG_S = 600
@@ -32,7 +33,7 @@ pytestmark = [
 
 @pytest.fixture
 def site() -> Iterator[SoftwareCluster]:
-    settings: Settings = {
+    settings: dict[str, Any] = {
         "capacity": {"memory": "6GiB"},
         "volumes": {name: {"path": str(path), "projects": ["*"]} for name, path in VOLUMES.items()},
     }
