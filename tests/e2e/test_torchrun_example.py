@@ -18,7 +18,7 @@ from tools.environment import ML_VENV
 
 LONG_S = 600
 VOLUMES = {"python": Path(sys.base_prefix), "torch": ML_VENV.resolve()}
-"""As layers of an image, PyTorch and its CUDA libraries would take many minutes to unpack."""
+"""The task mounts these, because an image with PyTorch takes many minutes to unpack."""
 TORCHRUN = b"""#!/bin/sh
 export PYTHONPATH=$(echo "$INTERTIE_DATA_TORCH"/lib/python*/site-packages)
 exec "$INTERTIE_DATA_PYTHON/bin/python3" -m torch.distributed.run "$@"

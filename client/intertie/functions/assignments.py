@@ -2,6 +2,8 @@
 
 import ast
 import functools
+from contextlib import suppress
+from operator import attrgetter
 from types import ModuleType
 
 from intertie.functions.caller import AssignedVariables
@@ -30,11 +32,15 @@ class ModuleAssignments:
             if _differs(value, literal) and _differs(value, self._imported.get(name, literal)):
                 self._changed.add(name)
         # The file does not show what an import computes, so only the assignment reveals a change.
-        self._changed |= assigned.from_outside
+        self._changed |= assigned.from_outside | assigned.on_demand
         self._changed |= {
             n for n in assigned.from_inside - literals.keys() if not n.startswith("_")
         }
-        return {name: variables[name] for name in sorted(self._changed) if name in variables}
+        values = {}
+        for name in sorted(self._changed):  # An object comes before its attributes.
+            with suppress(AttributeError):  # The assignment has not run.
+                values[name] = attrgetter(name)(self.module)
+        return values
 
     def uncertain(self, assigned: AssignedVariables) -> dict[str, str]:
         """Return the digests of the computed variables that the caller may have changed too."""
@@ -45,7 +51,7 @@ class ModuleAssignments:
 
     def initialized_with(self, name: str, assigned: AssignedVariables) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
-        lazy = _lazy_variables(self.source, name)
+        lazy = _lazy_variables(self.source, name) | (assigned.on_demand & {name})
         return frozenset() if name in assigned.from_outside else lazy - assigned.from_outside
 
 

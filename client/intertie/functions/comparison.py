@@ -8,8 +8,12 @@ import functools
 import hashlib
 import json
 import os
+from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from types import SimpleNamespace
 
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.script import in_work_directory, module_globals
@@ -19,7 +23,7 @@ Places = Sequence[tuple[str, str]]
 
 
 def digests(variables: Mapping[str, object], places: Places = ()) -> dict[str, str]:
-    """Identify each public variable that holds numbers, text or paths, also in containers."""
+    """Return a SHA-256 digest of each public variable that has only numbers, text and paths."""
     found = {}
     for name, value in variables.items():
         if name.startswith("_"):
@@ -59,4 +63,10 @@ def _as_json(value: object) -> object:
         return sorted(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
+    if isinstance(value, Enum):
+        return value.name
+    if isinstance(value, Namespace | SimpleNamespace):
+        return vars(value)
+    if is_dataclass(value) and not isinstance(value, type):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
     raise TypeError

@@ -1,5 +1,6 @@
 """Stand in for the caller's script, and for Intertie's decorators, on a worker."""
 
+import functools
 import hashlib
 import linecache
 import pickle
@@ -98,10 +99,18 @@ def module_globals(name: str) -> dict[str, Any]:
     return vars(import_module(name))
 
 
-def set_variables(name: str, values: dict[str, object]) -> None:
-    """Repeat the caller's assignments to a module's variables."""
-    with suppress(ImportError):  # A function that needs the module gets this error itself.
-        module_globals(name).update(values)
+def set_variable(module: str, name: str, value: object) -> None:
+    """Repeat the caller's assignment to a module's variable, or to an attribute below it."""
+    try:
+        owner = import_module(module)
+    except ImportError:  # A function that needs the module gets this error itself.
+        return
+    *path, attribute = name.split(".")
+    owner = functools.reduce(getattr, path, owner)
+    try:
+        setattr(owner, attribute, value)
+    except (AttributeError, ValueError):  # The caller has changed a container in a frozen object.
+        object.__setattr__(owner, attribute, value)
 
 
 def in_work_directory(path: str) -> str:

@@ -26,7 +26,7 @@ from intertie.functions.caller import AssignedVariables, CallerAssignments
 from intertie.functions.comparison import check_variables
 from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
-from intertie.functions.script import in_work_directory, module_globals, set_variables, with_source
+from intertie.functions.script import in_work_directory, module_globals, set_variable, with_source
 from intertie.functions.sources import (
     OUTSIDE,
     SourceSnapshot,
@@ -130,7 +130,7 @@ class Shipment:
                     _OnWorker(functools.partial(check_variables, module, places), expected)
                 )
             for name, value in values.items():
-                calls.append(_OnWorker(functools.partial(set_variables, module), {name: value}))
+                calls.append(_OnWorker(functools.partial(set_variable, module, name), value))
         if calls:
             self._update_sources(check_files=False)
         return calls

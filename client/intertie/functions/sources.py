@@ -35,7 +35,8 @@ _TIMESTAMP_RESOLUTION_MS = 2_000
 _MAX_OMITTED = 100
 """How many data files of one directory to consider for the warning. It may have millions."""
 _ENTRY_BYTES = 64
-MUTATORS = {"add", "append", "extend", "insert", "pop", "remove", "setdefault", "sort", "update"}
+MUTATORS = {"add", "append", "extend", "insert", "setdefault", "update"}
+MUTATORS |= {"clear", "discard", "pop", "popitem", "remove", "reverse", "sort"}
 _CLOCK = SystemClock()
 
 log = logging.getLogger("intertie.functions")

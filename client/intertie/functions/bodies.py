@@ -1,0 +1,157 @@
+"""Read from source code which names it writes to and which it calls."""
+
+import ast
+import functools
+import inspect
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from tokenize import TokenError
+from types import CodeType
+from typing import Any
+
+from intertie.functions.sources import MUTATORS, is_local
+
+OWN_MODULE = "<globals>"
+"""The name of the module that the code is in, as reached by `globals()`."""
+_ASSIGNMENT = re.compile(
+    r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(?!__dict__)(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
+)
+"""A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+@dataclass(frozen=True, slots=True)
+class NameWrite:
+    """A change of the object that the dotted name `owner` refers to.
+
+    Attributes:
+        attribute: The attribute that is assigned, or "" for any other change.
+        only_containers: It is a change only in a container: `sizes.append`, but not `np.append`.
+    """
+
+    owner: str
+    attribute: str = ""
+    only_containers: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class NameCall:
+    """A call of a dotted name. An argument that is no dotted name is ""."""
+
+    function: str
+    arguments: tuple[str, ...]
+    keywords: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Body:
+    """What a function, a file or a notebook's cell does with names.
+
+    Attributes:
+        assignments: Owners and attributes, also in the functions that it only defines.
+        tested: The dotted names in the conditions of its `if` statements.
+    """
+
+    assignments: list[tuple[str, str]]
+    writes: set[NameWrite]
+    tested: set[str]
+    rebound_globals: set[str]
+    calls: set[NameCall]
+    imports: list[ast.Import | ast.ImportFrom]
+
+
+def body_of(code: CodeType, variables: Mapping[str, Any]) -> Body | None:
+    """Return the body of local code, or None if the code is installed or has no source."""
+    return _read(code, code.co_filename, in_script=variables.get("__name__") == "__main__")
+
+
+@functools.lru_cache(maxsize=16_384)
+def _read(code: CodeType, filename: str, *, in_script: bool) -> Body | None:
+    """Code objects of different files can be equal, so the file is part of the key."""
+    if in_script or is_local(filename):
+        with suppress(OSError, SyntaxError, TokenError):  # The file has changed since.
+            return parse_body(inspect.getsource(code), is_function=code.co_name != "<module>")
+    return None
+
+
+@functools.lru_cache(maxsize=4_096)
+def parse_body(source: str, *, is_function: bool) -> Body:
+    """Read the statements of a file or a cell, or those inside a function's definition."""
+    statements: list[ast.stmt] = []
+    with suppress(SyntaxError):  # A cell with a mistake, or the lines of a lambda.
+        indented = source.startswith((" ", "\t"))
+        tree: Any = ast.parse(f"if True:\n{source}").body[0] if indented else ast.parse(source)
+        statements = tree.body
+    if is_function and statements and isinstance(statements[0], _DEFINITIONS):
+        statements = statements[0].body
+    nodes = list(_without_definitions(statements))
+    declared = {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
+    stored = {n.id for n in nodes if isinstance(n, ast.Name) and isinstance(n.ctx, ast.Store)}
+    conditions = (node.test for node in nodes if isinstance(node, ast.If))
+    imports = [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+    return Body(
+        assignments=_ASSIGNMENT.findall(source),
+        writes={write for write in map(_write, nodes) if write and write.owner},
+        tested={_dotted(node) for condition in conditions for node in ast.walk(condition)},
+        rebound_globals=declared & stored,
+        calls={_call(node) for node in nodes if isinstance(node, ast.Call) and _dotted(node.func)},
+        imports=imports if is_function else [],
+    )
+
+
+def _without_definitions(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    """Defining a function does not run it. It may be one that only workers run."""
+    pending = list(nodes)
+    while pending:
+        node = pending.pop()
+        if not isinstance(node, _DEFINITIONS):
+            yield node
+            pending.extend(ast.iter_child_nodes(node))
+
+
+def _call(node: ast.Call) -> NameCall:
+    keywords = tuple((each.arg, _dotted(each.value)) for each in node.keywords if each.arg)
+    return NameCall(_dotted(node.func), tuple(map(_dotted, node.args)), keywords)
+
+
+def _write(node: ast.AST) -> NameWrite | None:
+    match node:
+        case ast.Attribute(owner, attribute, ast.Store()) if _dotted(owner):
+            return NameWrite(_dotted(owner), attribute)
+        case (
+            ast.Attribute(owner, _, ast.Store())
+            | ast.Subscript(owner, _, ast.Store() | ast.Del())
+            | ast.Call(ast.Name("setattr"), [owner, *_])
+        ):
+            return NameWrite(_holder(owner))
+        case ast.Call(ast.Attribute(owner, method)) if method in MUTATORS:
+            return NameWrite(_holder(owner), only_containers=bool(_dotted(owner)))
+        case ast.AugAssign(ast.Name(name)):
+            return NameWrite(name, only_containers=True)
+    return None
+
+
+def _dotted(node: ast.AST) -> str:
+    """Return an expression such as `config.model.rate`, or "" for any other kind."""
+    match node:
+        case ast.Name(name):
+            return name
+        case ast.Attribute(value, name) if name != "__dict__" and (owner := _dotted(value)):
+            return f"{owner}.{name}"
+    return ""
+
+
+def _holder(node: ast.expr) -> str:
+    """Return the dotted name that an expression starts from: `a.b` for `vars(a.b)["c"].d`."""
+    if name := _dotted(node):
+        return name
+    match node:
+        case ast.Call(ast.Name("globals")) | ast.Subscript(
+            ast.Attribute(_, "modules"), ast.Name("__name__")
+        ):
+            return OWN_MODULE
+        case ast.Attribute(value) | ast.Subscript(value) | ast.Call(ast.Name("vars"), [value]):
+            return _holder(value)
+    return ""

@@ -1,0 +1,143 @@
+"""A worker sees what the script has changed inside the objects of a local module."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SETTINGS = """
+import dataclasses, logging, os, sqlite3, sys, threading, types
+from os import environ
+
+@dataclasses.dataclass
+class Training:
+    rate: float = 0.1
+    layers: list = dataclasses.field(default_factory=list)
+    inner: object = dataclasses.field(default_factory=lambda: types.SimpleNamespace(depth=1))
+
+    def set_rate(self, rate): self.rate = rate
+
+@dataclasses.dataclass(frozen=True)
+class Frozen:
+    tags: list
+
+class Defaults:
+    epochs = 1
+    folds = [0]
+
+    @classmethod
+    def use(cls, epochs): cls.epochs = epochs
+
+class Database:
+    def __init__(self):
+        self.lock, self.connection, self.name, self.pid = threading.Lock(), None, "a", os.getpid()
+
+    def query(self):
+        if self.connection is None:
+            self.connection = sqlite3.connect(":memory:")
+        return self.connection.execute("select 9").fetchone()[0]
+
+training, frozen, database = Training(), Frozen([]), Database()
+SIZES = list(range(2))
+SCALE = 1 / 2
+REGISTRY, CONNECTIONS = {}, {}
+log = logging.getLogger("settings")
+
+def register(name, value): REGISTRY[name] = value
+def override(target, **changes):
+    for name, value in changes.items():
+        setattr(target, name, value)
+def configure(name, value): setattr(sys.modules[__name__], name, value)
+def connect(name):
+    if name not in CONNECTIONS:
+        CONNECTIONS[name] = sqlite3.connect(":memory:")
+    return CONNECTIONS[name]
+def set_up_logging():
+    log.handlers.clear()
+    log.addHandler(logging.StreamHandler())
+"""
+MODEL = """
+import os, settings
+from settings import SIZES, Defaults, database, frozen, training
+
+def state():
+    defaults = Defaults.epochs, Defaults.folds
+    own = database.pid == os.getpid(), database.query()
+    return training, frozen, defaults, SIZES, settings.REGISTRY, database.name, own
+"""
+SCRIPT = """
+import pathlib, model, settings
+from settings import *
+from intertie.functions.shipping import Shipment
+{change}
+pathlib.Path("call").write_bytes(Shipment().define(model.state, "f"))
+print(model.state())
+"""
+WORKER = "import pathlib, pickle; print(pickle.loads(pathlib.Path('call').read_bytes())[0][0]())"
+
+
+def python(directory: Path, *arguments: str) -> str:
+    """Return the output of a new process, with its errors."""
+    command = [sys.executable, "-B", *arguments]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    return done.stdout + done.stderr
+
+
+def call_after(change: str, directory: Path) -> str:
+    (directory / "settings.py").write_text(SETTINGS)
+    (directory / "model.py").write_text(MODEL)
+    (directory / "script.py").write_text(SCRIPT.format(change=change))
+    return python(directory, "script.py")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "training.rate = 77",
+        "settings.training.inner.depth += 76",
+        "training.layers.append(77)",
+        "training.set_rate(77)",
+        "setattr(training, 'rate', 77)",
+        "override(training.inner, depth=77)",
+        "override(target=Defaults, epochs=77)",
+        "frozen.tags.append(77)",
+        "Defaults.epochs = 77; Defaults.folds[0] = 2",
+        "Defaults.use(77)",
+        "SIZES.append(77)",
+        "SIZES += [77]",
+        "register('a', 77)",
+        "database.name = 77",
+    ],
+)
+def test_a_worker_has_the_local_result(change: str, tmp_path: Path) -> None:
+    local = call_after(change, tmp_path)
+    assert "77" in local
+    assert python(tmp_path, "-c", WORKER) == local
+
+
+def test_connections_logging_and_the_environment_stay_here(tmp_path: Path) -> None:
+    change = "database.query(); connect('a'); set_up_logging(); environ['TOKEN'] = 'hunter2'"
+    local = call_after(change, tmp_path)
+    assert python(tmp_path, "-c", WORKER) == local
+    assert b"hunter2" not in (tmp_path / "call").read_bytes()
+
+
+def test_a_chosen_attribute_that_cannot_be_sent_is_refused(tmp_path: Path) -> None:
+    output = call_after("database.connection = sqlite3.connect('other.db')", tmp_path)
+    assert "settings.database.connection, which differs" in output
+
+
+@pytest.mark.parametrize(
+    ("change", "name"),
+    [
+        ("configure('SCALE', 2)", "SCALE"),
+        ("saved = vars(settings); saved['SCALE'] = 2", "SCALE"),
+        ("override(settings, training=Training(2))", "training"),
+    ],
+)
+def test_a_variable_that_is_changed_without_its_name_is_an_error(
+    change: str, name: str, tmp_path: Path
+) -> None:
+    call_after(change, tmp_path)
+    assert f"than your process for settings.{name}. " in python(tmp_path, "-c", WORKER)
