@@ -48,3 +48,29 @@ def test_a_call_sees_an_edit_of_a_local_input(cluster: RealCluster, tmp_path: Pa
 @pytest.mark.heavy
 def test_forked_children_neither_crash_nor_hang(cluster: RealCluster) -> None:
     run_script(cluster, SCRIPTS / "forks.py", timeout_s=60)
+
+
+SETTINGS = """
+from pathlib import Path
+class Settings:
+    rate = 1
+    root = Path(__file__).parent
+"""
+OVERRIDE = """
+import intertie, os, pathlib
+from settings import Settings
+os.chdir(Settings.root)
+setattr(Settings, "rate", 2)
+@intertie.function(memory="128MiB")
+def state():
+    return Settings.rate, Settings.root == pathlib.Path.cwd()
+print(state.remote())
+"""
+
+
+def test_a_worker_gets_a_changed_setting_and_keeps_its_own_path(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    (tmp_path / "settings.py").write_text(SETTINGS)
+    (tmp_path / "main.py").write_text(OVERRIDE)
+    assert run_script(cluster, tmp_path / "main.py")[0] == "(2, True)\n"

@@ -32,7 +32,7 @@ class ModuleAssignments:
             if _differs(value, literal) and _differs(value, self._imported.get(name, literal)):
                 self._changed.add(name)
         # The file does not show what an import computes, so only the assignment reveals a change.
-        self._changed |= assigned.from_outside | assigned.on_demand
+        self._changed |= assigned.from_outside
         self._changed |= {
             n for n in assigned.from_inside - literals.keys() if not n.startswith("_")
         }
@@ -51,7 +51,7 @@ class ModuleAssignments:
 
     def initialized_with(self, name: str, assigned: AssignedVariables) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
-        lazy = _lazy_variables(self.source, name) | (assigned.on_demand & {name})
+        lazy = _lazy_variables(self.source, name)
         return frozenset() if name in assigned.from_outside else lazy - assigned.from_outside
 
 

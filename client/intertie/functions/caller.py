@@ -1,8 +1,8 @@
 """Find what the caller's code changes in local modules, by reading that code.
 
-The caller is the script, the local functions that are making the call, and the local functions and
-classes that these call. Any other code may be a module's own set-up, which each worker must do for
-itself.
+A change counts if the script makes it, or a local function that is making the call. In the other
+local functions that these call, only assignments to a module's variables and setters count. The
+rest may be a cache or a set-up, which each worker must have for itself.
 """
 
 import ast
@@ -21,38 +21,55 @@ from collections.abc import (
     MutableSet,
 )
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from importlib.util import resolve_name
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from intertie.functions.bodies import OWN_MODULE, Body, NameCall, NameWrite, body_of, parse_body
-from intertie.functions.places import HeldObject, Place, PlaceIndex, is_plain, resolve
+from intertie.functions.module_objects import (
+    ModuleObject,
+    ObjectIndex,
+    is_plain,
+    resolve,
+)
 from intertie.functions.sources import is_local
+from intertie.functions.statements import (
+    OWN_MODULE,
+    NameCall,
+    NameUses,
+    NameWrite,
+    parse_statements,
+    statements_of,
+)
 
 _CACHED_FUNCTION = type(functools.cache(len))
 _CONTAINERS = (MutableMapping, MutableSequence, MutableSet)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class AssignedVariables:
     """The variables of one module that the caller changes. `model.rate` is an attribute of one.
 
     Attributes:
-        from_outside: As in `config.RATE = 2`, `model.rate = 2` or `SIZES.append(2)`.
+        from_outside: As in `config.RATE = 2` or `model.rate = 2`.
         from_inside: By calling a function of the module that has `global RATE`.
-        on_demand: By a module's function that tests them first, as a cache does.
+        in_place: As in `SIZES.append(2)`.
         has_unnamed: Whether it also assigns variables that its code does not name.
     """
 
     from_outside: frozenset[str] = frozenset()
     from_inside: frozenset[str] = frozenset()
-    on_demand: frozenset[str] = frozenset()
+    in_place: frozenset[str] = frozenset()
     has_unnamed: bool = False
 
 
-_Code = tuple[Body, MutableMapping[str, Any]]
-"""A body, and the variables that it sees."""
+@dataclass(frozen=True, slots=True)
+class _Code:
+    """Statements, and the variables that they see."""
+
+    statements: NameUses
+    variables: MutableMapping[str, Any]
+    only_setters: bool = False
 
 
 class CallerAssignments:
@@ -62,7 +79,7 @@ class CallerAssignments:
         self._found = defaultdict[str, AssignedVariables](AssignedVariables)
         self._followed: set[object] = set()
         self._loaded = (0, 0)
-        self._index = PlaceIndex([])
+        self._index = ObjectIndex([])
         self._lock = threading.Lock()
 
     def read(self) -> defaultdict[str, AssignedVariables]:
@@ -70,68 +87,72 @@ class CallerAssignments:
         script = vars(sys.modules["__main__"])
         # IPython keeps its cells in `_ih`.
         cells = script.get("_ih") or ["".join(linecache.getlines(script.get("__file__") or ""))]
-        pending: list[_Code] = [(parse_body(cell, is_function=False), script) for cell in cells]
+        pending = [_Code(parse_statements(cell, is_function=False), script) for cell in cells]
         for frame, _ in traceback.walk_stack(inspect.currentframe()):
-            if body := body_of(frame.f_code, frame.f_globals):
-                pending.append((body, ChainMap(frame.f_locals, frame.f_globals)))
+            if statements := statements_of(frame.f_code, frame.f_globals):
+                pending.append(_Code(statements, ChainMap(frame.f_locals, frame.f_globals)))
         with self._lock:
             # A new module or cell can give a name in an old function its meaning.
             if self._loaded != (len(sys.modules), len(cells)):
                 self._loaded = (len(sys.modules), len(cells))
                 self._followed.clear()
-                self._index = PlaceIndex(_local_modules())
+                self._index = ObjectIndex(_local_modules())
             while pending:
-                pending += self._follow(*pending.pop())
+                pending += self._follow(pending.pop())
         return self._found
 
-    def _follow(self, body: Body, variables: MutableMapping[str, Any]) -> Iterator[_Code]:
+    def _follow(self, code: _Code) -> Iterator[_Code]:
         """Record the assignments of some code, and yield the new functions that it calls."""
-        if body.imports:
-            variables = ChainMap(_imported(body.imports, variables.get("__package__")), variables)
-        own = variables.get("__name__", "")
-        for name in body.rebound_globals:
-            self._add(own, "from_inside", name)
-        for owner, name in body.assignments:
+        statements = code.statements
+        imported = _imported(statements.imports, code.variables.get("__package__"))
+        variables = ChainMap[str, Any](imported, code.variables)
+        for alias, name in statements.aliases:
+            if variables.get(alias) is None:
+                variables[alias] = resolve(name, variables)
+        own = self._found[variables.get("__name__", "")]
+        own.from_inside |= statements.rebound_globals
+        for owner, name in statements.assignments:
             if type(module := resolve(owner, variables)) is ModuleType:
-                self._add(module.__name__, "from_outside", name)
-        for write in body.writes:
+                self._found[module.__name__].from_outside |= {name}
+        for write in statements.writes:
             if write.owner == OWN_MODULE:
-                self._add_place(Place(own), on_demand=False)
-            elif held := self._index.find(write.owner, variables):
-                target = f"{write.owner}.{write.attribute}".removesuffix(".")
-                on_demand = own != "__main__" and target in body.tested
-                for place in _changed_places(write, held):
-                    self._add_place(place, on_demand=on_demand)
-        for call in body.calls:
+                own.has_unnamed = True
+            elif target := self._index.find(write.owner, variables):
+                self._add_write(write, target, only_setters=code.only_setters)
+        for call in statements.calls:
             yield from self._called(call, variables)
 
     def _called(self, call: NameCall, variables: Mapping[str, Any]) -> Iterator[_Code]:
         """Yield what a call runs, unless it was read before with the same objects of modules."""
         for function in _functions_of(resolve(call.function, variables)):
             code = function.__code__
-            if not (body := body_of(code, function.__globals__)):
+            if not (statements := statements_of(code, function.__globals__)):
                 continue
             parameters = {}
             for parameter, argument in _arguments(call, function, variables):
-                if (held := self._index.find(argument, variables)) and held.is_exact:
-                    parameters[parameter] = held.value
+                if (target := self._index.find(argument, variables)) and target.is_exact:
+                    parameters[parameter] = target.value
             identities = frozenset((name, id(value)) for name, value in parameters.items())
             if (key := (code, id(function.__globals__), identities)) not in self._followed:
                 self._followed.add(key)
-                local = dict.fromkeys(code.co_varnames) | parameters
-                yield body, ChainMap(local, function.__globals__)
+                seen = ChainMap(dict.fromkeys(code.co_varnames) | parameters, function.__globals__)
+                yield _Code(statements, seen, only_setters=function.__module__ != "__main__")
 
-    def _add_place(self, place: Place, *, on_demand: bool) -> None:
-        if not place.path:
-            self._found[place.module] = replace(self._found[place.module], has_unnamed=True)
-        elif not any(part.startswith("_") for part in place.path):
-            kind = "on_demand" if on_demand else "from_outside"
-            self._add(place.module, kind, ".".join(place.path))
-
-    def _add(self, module: str, kind: str, name: str) -> None:
-        old = self._found[module]
-        if name not in (names := getattr(old, kind)):
-            self._found[module] = replace(old, **{kind: names | {name}})
+    def _add_write(self, write: NameWrite, target: ModuleObject, *, only_setters: bool) -> None:
+        is_container = issubclass(type(target.value), _CONTAINERS)
+        if write.only_containers and not (target.is_exact and is_container):
+            return
+        first = target.paths[0]
+        if not first.names and target.is_exact and not write.attribute:
+            self._found[first.module].has_unnamed = True
+        elif write.is_setter or not only_setters:
+            attributes = _assigned_attributes(write, target)
+            for path in [first.below(name) for name in attributes] or target.paths:
+                if path.names and not any(name.startswith("_") for name in path.names):
+                    found = self._found[path.module]
+                    found.from_outside |= {".".join(path.names)}
+                    if not attributes:
+                        found.in_place |= {".".join(path.names)}
 
 
 def _local_modules() -> list[ModuleType]:
@@ -144,19 +165,16 @@ def _local_modules() -> list[ModuleType]:
     ]
 
 
-def _changed_places(write: NameWrite, held: HeldObject) -> list[Place]:
-    """Return the places that a worker must set to repeat a write."""
-    kind = type(held.value)
-    if write.only_containers and not (held.is_exact and issubclass(kind, _CONTAINERS)):
+def _assigned_attributes(write: NameWrite, target: ModuleObject) -> list[str]:
+    """Return the attributes that a write may have set, or none if the whole object must be sent."""
+    if write.attribute and target.is_exact:
+        return [write.attribute]
+    kind = type(target.value)
+    if kind is ModuleType or hasattr(kind, "__setitem__"):
         return []
-    if not held.is_exact and kind is ModuleType:  # The name leads to a function, or to nothing.
-        return []
-    if write.attribute and held.is_exact:
-        return [held.places[0].below(write.attribute)]
-    if issubclass(kind, type):  # A pickle has only the name of a class.
-        names = [name for name, value in vars(held.value).items() if is_plain(value)]
-        return [held.places[0].below(name) for name in names]
-    return held.places
+    return [
+        name for name, value in getattr(target.value, "__dict__", {}).items() if is_plain(value)
+    ]
 
 
 def _arguments(

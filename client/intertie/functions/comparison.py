@@ -9,17 +9,14 @@ import hashlib
 import json
 import os
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from types import SimpleNamespace
 
 from intertie.functions.exceptions import WorkerError
-from intertie.functions.script import in_work_directory, module_globals
-
-Places = Sequence[tuple[str, str]]
-"""Directories of a worker, each with the text that stands for it in the caller's paths."""
+from intertie.functions.script import Places, module_globals, with_caller_paths
 
 
 def digests(variables: Mapping[str, object], places: Places = ()) -> dict[str, str]:
@@ -30,8 +27,7 @@ def digests(variables: Mapping[str, object], places: Places = ()) -> dict[str, s
             continue
         with suppress(TypeError, ValueError, RecursionError):
             text = json.dumps(value, default=_as_json, ensure_ascii=False)
-            for directory, original in places:
-                text = text.replace(in_work_directory(directory), original)
+            text = with_caller_paths(text, places)
             found[name] = hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
     return found
 

@@ -2,16 +2,20 @@
 
 import functools
 import hashlib
+import inspect
 import linecache
 import pickle
+from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType, NoneType
 from typing import Any, NoReturn
 
 from intertie.functions.exceptions import WorkerError
 
+Places = Sequence[tuple[str, str]]
+"""Directories of a worker, each with the text that stands for it in the caller's paths."""
 REMOTE_METHODS = ("remote", "map", "spawn", "remote_async", "map_async", "spawn_async")
 NESTED_CALL = "A worker cannot make remote calls, because it does not have your credentials."
 NESTED_CALL_REMEDY = "Use .local() to run it on the same worker, or call it from your own process."
@@ -99,18 +103,35 @@ def module_globals(name: str) -> dict[str, Any]:
     return vars(import_module(name))
 
 
-def set_variable(module: str, name: str, value: object) -> None:
-    """Repeat the caller's assignment to a module's variable, or to an attribute below it."""
+def set_variable(module: str, name: str, value: Any, *, places: Places, in_place: bool) -> None:
+    """Repeat the caller's change of a module's variable, or of an attribute below it.
+
+    With `in_place`, a container keeps its identity, because other objects may refer to it.
+    """
     try:
         owner = import_module(module)
     except ImportError:  # A function that needs the module gets this error itself.
         return
     *path, attribute = name.split(".")
     owner = functools.reduce(getattr, path, owner)
-    try:
+    old: Any = inspect.getattr_static(owner, attribute, None)
+    kind = type(value) if type(old) is type(value) else NoneType
+    if issubclass(kind, str | Path) and with_caller_paths(str(old), places) == str(value):
+        return  # The assignment may not have run, and only the worker's form of a path exists here.
+    if in_place and kind is list:
+        old[:] = value
+    elif in_place and kind in (dict, set):
+        old.clear()
+        old.update(value)
+    else:
         setattr(owner, attribute, value)
-    except (AttributeError, ValueError):  # The caller has changed a container in a frozen object.
-        object.__setattr__(owner, attribute, value)
+
+
+def with_caller_paths(text: str, places: Places) -> str:
+    """Replace the worker's directories in a text with those of the caller."""
+    for directory, original in places:
+        text = text.replace(in_work_directory(directory), original)
+    return text
 
 
 def in_work_directory(path: str) -> str:

@@ -130,7 +130,11 @@ class Shipment:
                     _OnWorker(functools.partial(check_variables, module, places), expected)
                 )
             for name, value in values.items():
-                calls.append(_OnWorker(functools.partial(set_variable, module, name), value))
+                in_place = name in assigned[module].in_place
+                assign = functools.partial(
+                    set_variable, module, name, places=places, in_place=in_place
+                )
+                calls.append(_OnWorker(assign, value))
         if calls:
             self._update_sources(check_files=False)
         return calls
@@ -142,9 +146,11 @@ class Shipment:
         omitted = set[str]()
         for name, value in values.items():
             what = f"{module}.{name}, which differs from the value in its file"
-            remedy = "If the module sets it by itself, start its name with an underscore."
+            remedy = "Set it only on workers."
+            if not name.startswith("_"):
+                remedy += " If the module sets it by itself, start its name with an underscore."
             try:
-                self._pickle(value, what, remedy=f"Set it inside the function. {remedy}")
+                self._pickle(value, what, remedy=remedy)
             except IntertieError:
                 lazy = assignments.initialized_with(name, assigned)
                 if not lazy:

@@ -31,17 +31,21 @@ class Defaults:
 
 class Database:
     def __init__(self):
-        self.lock, self.connection, self.name, self.pid = threading.Lock(), None, "a", os.getpid()
+        self.lock, self.is_open, self.name, self.pid = threading.Lock(), False, "a", os.getpid()
+
+    def open(self):
+        self.connection = sqlite3.connect(":memory:")
+        self.is_open = True
 
     def query(self):
-        if self.connection is None:
-            self.connection = sqlite3.connect(":memory:")
+        if not self.is_open:
+            self.open()
         return self.connection.execute("select 9").fetchone()[0]
 
 training, frozen, database = Training(), Frozen([]), Database()
 SIZES = list(range(2))
 SCALE = 1 / 2
-REGISTRY, CONNECTIONS = {}, {}
+REGISTRY, CONNECTIONS, RESULTS = {}, {}, []
 log = logging.getLogger("settings")
 
 def register(name, value): REGISTRY[name] = value
@@ -50,9 +54,9 @@ def override(target, **changes):
         setattr(target, name, value)
 def configure(name, value): setattr(sys.modules[__name__], name, value)
 def connect(name):
-    if name not in CONNECTIONS:
-        CONNECTIONS[name] = sqlite3.connect(":memory:")
-    return CONNECTIONS[name]
+    found = CONNECTIONS.get(name) or sqlite3.connect(":memory:")
+    CONNECTIONS[name] = found
+def record(result): RESULTS.append(result)
 def set_up_logging():
     log.handlers.clear()
     log.addHandler(logging.StreamHandler())
@@ -61,7 +65,7 @@ MODEL = """
 import os, settings
 from settings import SIZES, Defaults, database, frozen, training
 
-def state():
+def state(training=training, SIZES=SIZES):
     defaults = Defaults.epochs, Defaults.folds
     own = database.pid == os.getpid(), database.query()
     return training, frozen, defaults, SIZES, settings.REGISTRY, database.name, own
@@ -108,6 +112,7 @@ def call_after(change: str, directory: Path) -> str:
         "SIZES += [77]",
         "register('a', 77)",
         "database.name = 77",
+        "def tune():\n    chosen = settings.training\n    chosen.rate = 77\ntune()",
     ],
 )
 def test_a_worker_has_the_local_result(change: str, tmp_path: Path) -> None:
@@ -121,6 +126,14 @@ def test_connections_logging_and_the_environment_stay_here(tmp_path: Path) -> No
     local = call_after(change, tmp_path)
     assert python(tmp_path, "-c", WORKER) == local
     assert b"hunter2" not in (tmp_path / "call").read_bytes()
+
+
+def test_the_state_of_a_helper_does_not_change_the_definition(tmp_path: Path) -> None:
+    """A worker constructs a class again for each new definition."""
+    call_after("", tmp_path)
+    unchanged = (tmp_path / "call").read_bytes()
+    call_after("record(1); connect('a'); database.query()", tmp_path)
+    assert (tmp_path / "call").read_bytes() == unchanged
 
 
 def test_a_chosen_attribute_that_cannot_be_sent_is_refused(tmp_path: Path) -> None:

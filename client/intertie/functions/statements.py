@@ -19,6 +19,8 @@ _ASSIGNMENT = re.compile(
     r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(?!__dict__)(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
 )
 """A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+_MERGES = {"update", "merge_from_file", "merge_from_list", "merge_with", "merge_with_dotlist"}
+"""The methods that apply settings to a `dict`, or to a configuration of yacs or OmegaConf."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
@@ -29,11 +31,13 @@ class NameWrite:
     Attributes:
         attribute: The attribute that is assigned, or "" for any other change.
         only_containers: It is a change only in a container: `sizes.append`, but not `np.append`.
+        is_setter: It stores what the function was given, unlike a cache or a flag.
     """
 
     owner: str
     attribute: str = ""
     only_containers: bool = False
+    is_setter: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,55 +50,64 @@ class NameCall:
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class NameUses:
     """What a function, a file or a notebook's cell does with names.
 
     Attributes:
         assignments: Owners and attributes, also in the functions that it only defines.
-        tested: The dotted names in the conditions of its `if` statements.
+        aliases: Pairs such as `model` and `config.model`, for `model = config.model`.
     """
 
     assignments: list[tuple[str, str]]
     writes: set[NameWrite]
-    tested: set[str]
+    aliases: list[tuple[str, str]]
     rebound_globals: set[str]
     calls: set[NameCall]
     imports: list[ast.Import | ast.ImportFrom]
 
 
-def body_of(code: CodeType, variables: Mapping[str, Any]) -> Body | None:
-    """Return the body of local code, or None if the code is installed or has no source."""
+def statements_of(code: CodeType, variables: Mapping[str, Any]) -> NameUses | None:
+    """Return the statements of local code, or None if the code is installed or has no source."""
     return _read(code, code.co_filename, in_script=variables.get("__name__") == "__main__")
 
 
 @functools.lru_cache(maxsize=16_384)
-def _read(code: CodeType, filename: str, *, in_script: bool) -> Body | None:
+def _read(code: CodeType, filename: str, *, in_script: bool) -> NameUses | None:
     """Code objects of different files can be equal, so the file is part of the key."""
     if in_script or is_local(filename):
         with suppress(OSError, SyntaxError, TokenError):  # The file has changed since.
-            return parse_body(inspect.getsource(code), is_function=code.co_name != "<module>")
+            return parse_statements(inspect.getsource(code), is_function=code.co_name != "<module>")
     return None
 
 
 @functools.lru_cache(maxsize=4_096)
-def parse_body(source: str, *, is_function: bool) -> Body:
+def parse_statements(source: str, *, is_function: bool) -> NameUses:
     """Read the statements of a file or a cell, or those inside a function's definition."""
     statements: list[ast.stmt] = []
     with suppress(SyntaxError):  # A cell with a mistake, or the lines of a lambda.
         indented = source.startswith((" ", "\t"))
         tree: Any = ast.parse(f"if True:\n{source}").body[0] if indented else ast.parse(source)
         statements = tree.body
+    parameters: set[str] = set()
     if is_function and statements and isinstance(statements[0], _DEFINITIONS):
+        parameters = {node.arg for node in ast.walk(statements[0]) if isinstance(node, ast.arg)}
         statements = statements[0].body
     nodes = list(_without_definitions(statements))
     declared = {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
     stored = {n.id for n in nodes if isinstance(n, ast.Name) and isinstance(n.ctx, ast.Store)}
-    conditions = (node.test for node in nodes if isinstance(node, ast.If))
+    copies = [
+        (target, _dotted(node.value))
+        for node in nodes
+        if isinstance(node, ast.Assign) and _dotted(node.value)
+        for target in node.targets
+    ]
+    given = {to for to, name in copies if name.partition(".")[0] in parameters - {"self", "cls"}}
+    writes = (_write(node, is_setter=node in given) for node in nodes)
     imports = [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
-    return Body(
+    return NameUses(
         assignments=_ASSIGNMENT.findall(source),
-        writes={write for write in map(_write, nodes) if write and write.owner},
-        tested={_dotted(node) for condition in conditions for node in ast.walk(condition)},
+        writes={write for write in writes if write and write.owner},
+        aliases=[(to.id, name) for to, name in copies if isinstance(to, ast.Name)],
         rebound_globals=declared & stored,
         calls={_call(node) for node in nodes if isinstance(node, ast.Call) and _dotted(node.func)},
         imports=imports if is_function else [],
@@ -116,18 +129,19 @@ def _call(node: ast.Call) -> NameCall:
     return NameCall(_dotted(node.func), tuple(map(_dotted, node.args)), keywords)
 
 
-def _write(node: ast.AST) -> NameWrite | None:
+def _write(node: ast.AST, *, is_setter: bool) -> NameWrite | None:
     match node:
         case ast.Attribute(owner, attribute, ast.Store()) if _dotted(owner):
-            return NameWrite(_dotted(owner), attribute)
-        case (
-            ast.Attribute(owner, _, ast.Store())
-            | ast.Subscript(owner, _, ast.Store() | ast.Del())
-            | ast.Call(ast.Name("setattr"), [owner, *_])
+            return NameWrite(_dotted(owner), attribute, is_setter=is_setter)
+        case ast.Attribute(owner, _, ast.Store()) | ast.Subscript(
+            owner, _, ast.Store() | ast.Del()
         ):
-            return NameWrite(_holder(owner))
-        case ast.Call(ast.Attribute(owner, method)) if method in MUTATORS:
-            return NameWrite(_holder(owner), only_containers=bool(_dotted(owner)))
+            return NameWrite(_holder(owner), is_setter=is_setter)
+        case ast.Call(ast.Name("setattr"), [owner, *_]):
+            return NameWrite(_holder(owner), is_setter=True)
+        case ast.Call(ast.Attribute(owner, method)) if method in MUTATORS or method in _MERGES:
+            is_named = bool(_dotted(owner))
+            return NameWrite(_holder(owner), only_containers=is_named, is_setter=method in _MERGES)
         case ast.AugAssign(ast.Name(name)):
             return NameWrite(name, only_containers=True)
     return None

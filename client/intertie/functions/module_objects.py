@@ -13,68 +13,72 @@ _NOT_FOLLOWED = (NoneType, int, float, str, bytes, ModuleType, Logger, type(os.e
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class AttributePath:
     """A module, one of its variables, or an attribute below that: `config.model.rate`."""
 
     module: str
-    path: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
 
-    def below(self, attribute: str) -> "Place":
-        """Return the place of an attribute."""
-        return Place(self.module, (*self.path, attribute))
+    def below(self, attribute: str) -> "AttributePath":
+        """Return the path of an attribute."""
+        return AttributePath(self.module, (*self.names, attribute))
 
     def holds(self, value: object) -> bool:
         """Return whether `value` is here now. A module also stands for its `vars()`."""
         found: object = sys.modules.get(self.module)
-        for name in self.path:
+        for name in self.names:
             found = _attribute(found, name)
         return found is value or (type(found) is ModuleType and vars(found) is value)
 
 
 @dataclass(frozen=True, slots=True)
-class HeldObject:
-    """An object, and its places. The first is in the module whose import has ended first.
+class ModuleObject:
+    """An object, and the paths to it. Modules that import it come after the one that defines it.
 
     Attributes:
         is_exact: False if the name goes on below the object, for example through a property.
     """
 
     value: object
-    places: list[Place]
+    paths: list[AttributePath]
     is_exact: bool
 
 
-class PlaceIndex:
-    """Knows the objects of some modules by identity, so `from config import model` is followed."""
+class ObjectIndex:
+    """Finds the objects of modules by their `id()`, so also after `from config import model`."""
 
     def __init__(self, modules: Iterable[ModuleType]) -> None:
-        self._places: dict[int, list[Place]] = {}
+        self._paths: dict[int, list[AttributePath]] = {}
         for module in modules:
-            self._places[id(module)] = self._places[id(vars(module))] = [Place(module.__name__)]
+            self._paths[id(module)] = self._paths[id(vars(module))] = [
+                AttributePath(module.__name__)
+            ]
             for name, value in list(vars(module).items()):
                 if not name.startswith("_") and not issubclass(type(value), _NOT_FOLLOWED):
-                    self._places.setdefault(id(value), []).append(Place(module.__name__, (name,)))
+                    self._paths.setdefault(id(value), []).append(
+                        AttributePath(module.__name__, (name,))
+                    )
 
-    def find(self, dotted_name: str, variables: Mapping[str, object]) -> HeldObject | None:
+    def find(self, dotted_name: str, variables: Mapping[str, object]) -> ModuleObject | None:
         """Return None unless the name leads through one of the modules or their objects."""
         first, *parts = dotted_name.split(".")
         value = variables.get(first)
-        places = self._places_of(value)
+        paths = self._paths_of(value)
         for part in parts:
-            if value is None or (not places and type(value) is ModuleType):
+            if value is None or (not paths and type(value) is ModuleType):
                 return None
             inner = _attribute(value, part)
             if inner is None or not is_plain(inner):
-                return HeldObject(value, places, is_exact=False) if places else None
+                return ModuleObject(value, paths, is_exact=False) if paths else None
             value = inner
-            outer, places = places, self._places_of(value)
-            if outer and not places and not issubclass(type(value), _NOT_FOLLOWED):
-                places = self._places[id(value)] = [outer[0].below(part)]
-        return HeldObject(value, places, is_exact=True) if places else None
+            outer, paths = paths, self._paths_of(value)
+            if outer and not paths and not issubclass(type(value), _NOT_FOLLOWED):
+                paths = self._paths[id(value)] = [outer[0].below(part)]
+        return ModuleObject(value, paths, is_exact=True) if paths else None
 
-    def _places_of(self, value: object) -> list[Place]:
+    def _paths_of(self, value: object) -> list[AttributePath]:
         """The index keeps no object alive, so another object may have got the same identity."""
-        return [place for place in self._places.get(id(value), ()) if place.holds(value)]
+        return [path for path in self._paths.get(id(value), ()) if path.holds(value)]
 
 
 def is_plain(attribute: object) -> bool:
