@@ -73,9 +73,11 @@ class UnschedulableRuns:
             request = self._evaluate(group, is_old=group.generation < session.min_generation)
             if request is not None:
                 del self._since_ns[group]
+                # If it fits, only its generation holds it back. The task's next run can start here.
+                fits = self.pool.capacity().fits(group.resources, excluded=group.excluded)
                 for _, key in list(classes[group]):
                     run = self.runs.by_key[key]
-                    if not self._awaits_node(run):
+                    if fits or not self._awaits_node(run):
                         self.stop_run(run, request)
                 if group in classes:
                     self._since_ns[group] = self.effects.now.boot_ns
