@@ -402,7 +402,7 @@ async def test_a_gang_resumes_after_a_death_during_a_write(
     assert procfs.start_ticks(sshfs.pid) != sshfs.ticks
     if victim == "sshfs":
         first = (await user.client.get_task(str(task.name))).runs[0]
-        assert first.failure_class is FailureClass.COMMUNICATION
+        assert first.failure_class is FailureClass.COMMUNICATION, first.failures
 
 
 @pytest.mark.heavy

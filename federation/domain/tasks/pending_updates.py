@@ -31,7 +31,7 @@ from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
 from intertie.model.texts import shortened
 from intertie.model.validate import resource_requests
-from serverlib.model.federation_session import CancelRun, ChangeRun
+from serverlib.model.federation_session import CancelRun, ChangeRun, GrantRenewal
 from serverlib.rules.queue_order import PRIORITY_NUMBERS
 
 _RESEND_NS = 5 * NS_PER_S
@@ -110,6 +110,7 @@ class PendingUpdates:
             self._lost.discard(task.id)
             self._finish(task, update, refusal, actor=region)
         elif report.update_number < task.runs[-1].update_number:
+            self._repeat_budget(task)
             if update is None:
                 self._lost.add(task.id)
                 self._check_later(task)
@@ -120,6 +121,12 @@ class PendingUpdates:
                 self.tasks.record_event(
                     task, task, EventReason.UPDATE_REFUSED, message, actor=region
                 )
+
+    def _repeat_budget(self, task: Task) -> None:
+        """A restored region would refuse a budget as a change, if the run has nearly used it up."""
+        if budget_ms := self._acknowledged(task).budget_ms:
+            renewal = GrantRenewal(task=str(task.name), epoch=task.epoch, budget_ms=budget_ms)
+            self.effects.send(task.region, renewal)
 
     def _advance(self, task: Task, update: TaskUpdate) -> None:
         if task.live_run is None:

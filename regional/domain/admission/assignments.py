@@ -206,10 +206,10 @@ class Assignments:
         self.stops.stop_within(run, intent, cancel.prepare_ms)
 
     def on_grant_renewal(self, renewal: GrantRenewal) -> None:
-        """Raise the run-time budget of all ranks of a run."""
+        """Raise the run-time budget of all ranks of a run, or set one that a restore has lost."""
         run = self.runs.get(key_of(renewal.task, renewal.epoch))
         for rank in self.runs.ranks(run) if run is not None else ():
-            if rank.is_live and 0 < rank.billing.budget_ms < renewal.budget_ms:
+            if rank.is_live and rank.billing.budget_ms < renewal.budget_ms:
                 self.runs.save(rank, rank.with_billing(budget_ms=renewal.budget_ms).revised())
 
     def on_idle_timeout(self, message: SetIdleTimeout) -> None:

@@ -107,7 +107,8 @@ def test_a_restored_region_gets_the_granted_spec_and_then_the_update(harness: Co
     entry = InventoryEntry(task=str(task.name), token=token, state=RunState.QUEUED, revision=1)
     resent = one(harness.send_inventory(harness.connect(), [entry]), SendAssignment)
     assert spec_sha256(present(resent.task.spec)) == parse_grant(resent.grant).spec_sha256
-    harness.update(task, RunState.RUNNING)
+    ((_, renewal),) = messages(harness.update(task, RunState.RUNNING), GrantRenewal)
+    assert renewal.budget_ms == 499_999
     ((_, request),) = messages(harness.advance(6), ChangeRun)
     assert (request.timeout_ms, request.budget_ms) == (HOUR_MS, 499_999)
 
