@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from edge_agent.containment.cpu_allowance import CpuAllowance
-from edge_agent.diagnosis.shared_files import refused_mapping
+from edge_agent.diagnosis.shared_files import refused_mapping, until_lost_mount
 from edge_agent.domain.events import Collect
 from edge_agent.node_disk.directories import Directories
 from edge_agent.node_disk.steps import Prepared
@@ -123,6 +123,7 @@ class FailureDiagnoser:
         logs = (excerpt(_blocks(directories.log(name))) for name in ("stderr", "stdout"))
         # The logs are masked, but removing color codes can join the parts of a highlighted secret.
         stderr, stdout = (mask_text(strip_controls(log), secrets) for log in logs)
+        stderr = until_lost_mount(stderr)
         findings: list[LogFinding] = []
         # If the logs are too costly to search, the exit status decides.
         with suppress(RefusedError), CpuAllowance() as cpu:

@@ -12,6 +12,7 @@ from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import FailureClass
 from serverlib.model.agent_session import StartRun
+from serverlib.rules.failure.diagnosis import LOST_MOUNT
 
 _INTERVAL_S = 2
 _WRITABLE_MAPPINGS = (
@@ -29,6 +30,12 @@ _WRITABLE_MAPPINGS = (
         "use the default journal: PRAGMA journal_mode=DELETE",
     ),
 )
+
+
+def until_lost_mount(stderr: str) -> str:
+    """Cut a log after the loss of its mounts. Until the rank is killed, it gets I/O errors."""
+    before, found, after = stderr.partition(LOST_MOUNT)
+    return before + found + after.partition("\n")[0]
 
 
 def refused_mapping(line: str, command: StartRun) -> Diagnosis | None:

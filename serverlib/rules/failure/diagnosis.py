@@ -19,7 +19,7 @@ _SIGBUS = 7
 _CRASH_SIGNALS = frozenset({4, 6, _SIGBUS, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS, which the program itself causes."""
 _OLD_SAVES = "rank 0 holds all shared files, and each rank its own; see docs/tasks/large-models.md"
-_LOST_MOUNT = "lost the shared directory of rank 0"
+LOST_MOUNT = "lost the shared directory of rank 0"
 """The node logs this before it kills the rank, so that signal does not come from outside."""
 KILLED_IN_SHELL = 128 + 9
 LIMITS: Mapping[Evidence, tuple[FailureClass, str]] = {
@@ -106,7 +106,7 @@ def _from_task(seen: Observations) -> Diagnosis:
         source=EvidenceSource.EXIT,
         summary=f"signal {seen.signal} ended it" if code is None else f"it exited with code {code}",
     )
-    if seen.in_gang and log is not None and _LOST_MOUNT in log.evidence:
+    if seen.in_gang and log is not None and LOST_MOUNT in log.evidence:
         return log
     if code == KILLED_IN_SHELL or (code is None and seen.signal not in _CRASH_SIGNALS):
         return changed(status, failure_class=FailureClass.UNKNOWN)

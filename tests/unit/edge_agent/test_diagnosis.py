@@ -11,6 +11,7 @@ from edge_agent.diagnosis.failures import (
     sandbox_limit,
     storage_error,
 )
+from edge_agent.diagnosis.shared_files import until_lost_mount
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
@@ -63,6 +64,16 @@ def test_evidence_that_a_task_cannot_forge_comes_first(
     diagnosis = diagnose(changed(seen, **fields))
     assert (diagnosis.failure_class, diagnosis.source) == expected
     assert diagnosis.action
+
+
+def test_errors_after_the_loss_of_a_mount_do_not_hide_it() -> None:
+    log = f"{LOST_MOUNT}\nsh: 9: echo: echo: I/O error\n"
+    found = scan(until_lost_mount(log), load_rules())
+    assert found is not None
+    assert (found.diagnosis.failure_class, found.diagnosis.evidence) == (
+        F.COMMUNICATION,
+        LOST_MOUNT,
+    )
 
 
 @pytest.mark.parametrize(
