@@ -86,6 +86,15 @@ def identify_pythons(path: str) -> str:
     return " ".join(f"{each} {each.stat().st_mtime_ns}" for each in programs)
 
 
+def with_base_pythons(path: str) -> str:
+    """Append to a PATH the directories of its Pythons' installations.
+
+    uv bases no environment on a virtual one, and would download a Python that the node has.
+    """
+    bases = (str(each.resolve().parent) for each in _pythons(path) if each.exists())
+    return ":".join(dict.fromkeys((*path.split(":"), *bases)))
+
+
 def _pythons(path: str) -> list[Path]:
     return [each for part in path.split(":") for each in sorted(Path(part).glob("python3*"))]
 

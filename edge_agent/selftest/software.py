@@ -106,6 +106,8 @@ async def _build(trials: Trials, cache: DirectoryCache, task_path: tuple[str, ..
     with zipfile.ZipFile(wheels / "trial-1-py3-none-any.whl", "w") as wheel:
         for name, text in _WHEEL.items():
             wheel.writestr(name, text)
+    env = {**trials.sandbox.settings.env, "UV_PYTHON_DOWNLOADS": "never"}
+    trials.sandbox.settings = changed(trials.sandbox.settings, env=env)
     await asyncio.to_thread(trials.sandbox.use_site, SiteNetwork(mirrors={PACKAGES: "none"}))
     run = RunSpec(python=PythonSpec(requirements=("trial",)))
     trial = Trial(script='test -r "$VIRTUAL_ENV"/lib/*/site-packages/trial.py', run=run)

@@ -17,7 +17,7 @@ from edge_agent.domain.settings import PythonSettings
 from edge_agent.node_disk.directories import INSIDE
 from edge_agent.node_disk.directory_cache import DirectoryCache
 from edge_agent.node_disk.steps import Image, Mount, Prepared, StagingContext
-from edge_agent.sandbox.host import identify_pythons
+from edge_agent.sandbox.host import identify_pythons, with_base_pythons
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.package_metadata import environment_packages
 from edge_agent.sandbox.runtime import Sandbox
@@ -80,7 +80,7 @@ class PythonStep:
         self._settings = settings
         self._sandbox = sandbox
         self._host_path = host_path
-        self._builder = PythonBuilder(settings, sandbox, cache, host_path)
+        self._builder = PythonBuilder(settings, sandbox, cache, with_base_pythons(host_path))
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """Build the environment unless it is cached, and put it first in PATH."""

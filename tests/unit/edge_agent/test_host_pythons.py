@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from edge_agent.sandbox.host import identify_pythons
+from edge_agent.sandbox.host import identify_pythons, with_base_pythons
 
 
 @pytest.mark.parametrize("change", ["replace", "remove", "add"])
@@ -25,3 +25,11 @@ def test_any_python_in_the_path_counts(tmp_path, change):
         (tmp_path / "local/python3.16").touch()
 
     assert identify_pythons(path) != before
+
+
+def test_uv_finds_the_python_that_a_virtual_environment_is_based_on(tmp_path: Path) -> None:
+    venv.create(tmp_path / "venv", symlinks=True)
+    env = {"PATH": with_base_pythons(str(tmp_path / "venv/bin")), "HOME": str(tmp_path)}
+    command = [uv.find_uv_bin(), "python", "find", "--system", "--no-project", "--offline"]
+    found = subprocess.check_output(command, env=env, cwd=tmp_path, text=True)
+    assert Path(found.strip()).resolve() == Path(sys.executable).resolve()
