@@ -1,8 +1,13 @@
 """The part of an environment's cache key that stands for the node's own Pythons."""
 
 import os
+import subprocess
+import sys
+import venv
+from pathlib import Path
 
 import pytest
+import uv
 
 from edge_agent.sandbox.host import identify_pythons, with_base_pythons
 
