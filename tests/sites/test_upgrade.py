@@ -332,9 +332,9 @@ def close_and_check_invoices(labs: Consortium) -> bool:
     labs.head.run(f"{BILL} close --early; {BILL} reconcile")
     for payer, task_count in ((labs.laptop, 14), (labs.east, 5)):
         invoiced = invoiced_seconds(payer)
-        assert len(invoiced) == task_count
-        for task_id, seconds in invoiced.items():
-            task = payer.json(f"intertie task show {task_id}")
+        tasks = [payer.json(f"intertie task show {task_id}") for task_id in invoiced]
+        assert len(tasks) == task_count, " ".join(task["spec"]["name"] for task in tasks)
+        for task, seconds in zip(tasks, invoiced.values(), strict=True):
             check_billed_once(task, list(seconds.values()))
             starts = sum(run.get("placements", 0) for run in task["runs"])
             assert starts == {"training": 3, "failed": 2, "ann": 2}.get(task["spec"]["name"], 1)
