@@ -87,7 +87,7 @@ def identify_pythons(path: str) -> str:
 
 
 def with_base_pythons(path: str) -> str:
-    """Append to a PATH the directories of its Pythons' installations.
+    """Add to a PATH the real directory of each Python link in it.
 
     uv bases no environment on a virtual one, and would download a Python that the node has.
     """

@@ -45,7 +45,7 @@ class ModuleObject:
 
 
 class ObjectIndex:
-    """Finds the objects of modules by their `id()`, so also after `from config import model`."""
+    """Maps an object's `id()` to the module variables that refer to it."""
 
     def __init__(self, modules: Iterable[ModuleType]) -> None:
         self._paths: dict[int, list[AttributePath]] = {}
@@ -60,7 +60,7 @@ class ObjectIndex:
                     )
 
     def find(self, dotted_name: str, variables: Mapping[str, object]) -> ModuleObject | None:
-        """Return None unless the name leads through one of the modules or their objects."""
+        """Return the object that a name refers to, or None if no indexed module has it."""
         first, *parts = dotted_name.split(".")
         value = variables.get(first)
         paths = self._paths_of(value)
@@ -77,7 +77,7 @@ class ObjectIndex:
         return ModuleObject(value, paths, is_exact=True) if paths else None
 
     def _paths_of(self, value: object) -> list[AttributePath]:
-        """The index keeps no object alive, so another object may have got the same identity."""
+        """Check each path, because Python reuses the `id()` of an object that was freed."""
         return [path for path in self._paths.get(id(value), ()) if path.holds(value)]
 
 
