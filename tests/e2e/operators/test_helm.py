@@ -44,6 +44,8 @@ pytestmark = [
 
 WAIT_S = 300.0
 ML = Path(os.environ.get("INTERTIE_TEST_ML_PYTHON", ML_VENV / "bin" / "python")).parents[1]
+VOLUMES = {"ml": ML.resolve(), "python": (ML / "bin" / "python").resolve().parents[1]}
+"""Pilots mount these at the host's paths, because torchrun names its Python by such a path."""
 PILOTS = {
     "cpu": 1,
     "memory": "2GiB",
@@ -56,11 +58,15 @@ PILOTS = {
         "INTERTIE_AGENT_TASK_PATH": "/opt/ml/bin",
         "INTERTIE_AGENT_SANDBOX__MODE": "auto",
     },
-    "pod": {"volumes": [{"name": "ml", "persistentVolumeClaim": {"claimName": "ml"}}]},
+    "pod": {
+        "volumes": [
+            {"name": name, "persistentVolumeClaim": {"claimName": name}} for name in VOLUMES
+        ]
+    },
     "container": {
         "volumeMounts": [
-            {"name": "ml", "mountPath": path, "readOnly": True}
-            for path in ("/opt/ml", str(ML.resolve()))  # torchrun's first line names the second.
+            {"name": name, "mountPath": str(path), "readOnly": True}
+            for name, path in (("ml", "/opt/ml"), *VOLUMES.items())
         ]
     },
 }
@@ -72,7 +78,8 @@ SMALL = {"cpu": 0.5, "memory": "256MiB", "disk": "64MiB"}
 def deployment() -> Iterator[Deployment]:
     with deployed_federation() as deployed:
         deployed.install_region(PILOTS)
-        deployed.kubernetes.add_claim(NAMESPACE, "ml", ML.resolve())
+        for name, path in VOLUMES.items():
+            deployed.kubernetes.add_claim(NAMESPACE, name, path)
         yield deployed
 
 
