@@ -57,8 +57,9 @@ def test_released_rows_keep_all_their_fields() -> None:
         assert not [path for path in lost if REMOVED_FIELDS.isdisjoint(re.findall(r"\w+", path))]
 
 
-def test_rows_of_this_release_keep_all_their_fields() -> None:
-    for label, row in json.loads((DATA / "stores-0.7.0" / "rows.json").read_text())["rows"].items():
+@pytest.mark.parametrize("release", ["stores-0.7.0", "stores-0.8.0"])
+def test_rows_of_later_releases_keep_all_their_fields(release: str) -> None:
+    for label, row in json.loads((DATA / release / "rows.json").read_text())["rows"].items():
         written = round_trip(stored_types()[MOVED.get(label, label)], row)
         assert set(field_paths(row, label)) <= set(field_paths(written, label))
 
