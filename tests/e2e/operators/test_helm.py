@@ -45,7 +45,7 @@ pytestmark = [
 WAIT_S = 300.0
 ML = Path(os.environ.get("INTERTIE_TEST_ML_PYTHON", ML_VENV / "bin" / "python")).parents[1]
 VOLUMES = {"ml": ML.resolve(), "python": (ML / "bin" / "python").resolve().parents[1]}
-"""Pilots mount these at the host's paths, because torchrun names its Python by such a path."""
+"""PyTorch and its Python. Pods mount them at the host's paths, which torchrun needs to start."""
 PILOTS = {
     "cpu": 1,
     "memory": "2GiB",
