@@ -73,9 +73,15 @@ class _Code:
 
 
 class CallerAssignments:
-    """Collects the assignments over all calls. Several threads may use it."""
+    """Collects the assignments over all calls. Several threads may use it.
 
-    def __init__(self) -> None:
+    Args:
+        sent_functions: The names of the functions that are pickled for workers. Their assignments
+            count only if the caller's code calls them too.
+    """
+
+    def __init__(self, sent_functions: set[str]) -> None:
+        self._sent_functions = sent_functions
         self._found = defaultdict[str, AssignedVariables](AssignedVariables)
         self._followed: set[object] = set()
         self._loaded = (0, 0)
@@ -111,9 +117,10 @@ class CallerAssignments:
                 variables[alias] = resolve(name, variables)
         own = self._found[variables.get("__name__", "")]
         own.from_inside |= statements.rebound_globals
-        for owner, name in statements.assignments:
-            if type(module := resolve(owner, variables)) is ModuleType:
-                self._found[module.__name__].from_outside |= {name}
+        for assignment in statements.assignments:
+            module = resolve(assignment.owner, variables)
+            if type(module) is ModuleType and self._sent_functions.isdisjoint(assignment.inside):
+                self._found[module.__name__].from_outside |= {assignment.attribute}
         for write in statements.writes:
             if write.owner == OWN_MODULE:
                 own.has_unnamed = True

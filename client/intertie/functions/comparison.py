@@ -43,7 +43,7 @@ def check_variables(module: str, places: Places, expected: Mapping[str, str]) ->
         raise WorkerError(
             f"A worker has other values than your process for {listed}. Your code changes "
             f"{module} with setattr(), vars() or globals(), so it may have set them. "
-            f"To send a value, assign it by name: {module}.{names[0]} = value. "
+            f"To send a value, assign it by name: {module}.NAME = value. "
             "If each worker computes its own, start its name with an underscore."
         )
 

@@ -90,7 +90,8 @@ class Shipment:
         self._scanned: set[str] = set()
         self._specs: dict[str, object] = {}
         self._modules: dict[str, ModuleAssignments] = {}
-        self._caller = CallerAssignments()
+        self._function_names: set[str] = set()
+        self._caller = CallerAssignments(self._function_names)
         self._defined: Collection[str] = ()
         """The modules whose variables the last definition has."""
         self._lock = threading.Lock()
@@ -143,12 +144,13 @@ class Shipment:
         """Omit what cannot be pickled if a worker creates its own, such as a lazy connection."""
         assignments = self._modules[module]
         values = assignments.values(assigned)
+        remedy = (
+            "Assign it only inside the remote function. "
+            "If each process sets its own, start its name with an underscore."
+        )
         omitted = set[str]()
         for name, value in values.items():
             what = f"{module}.{name}, which differs from the value in its file"
-            remedy = "Set it only on workers."
-            if not name.startswith("_"):
-                remedy += " If the module sets it by itself, start its name with an underscore."
             try:
                 self._pickle(value, what, remedy=remedy)
             except IntertieError:
@@ -201,6 +203,7 @@ class Shipment:
             self._add_module(_module_name(value))
         elif isinstance(value, FunctionType):
             self._filenames.add(value.__code__.co_filename)
+            self._function_names.add(value.__code__.co_name)
             for name in imports(value.__code__):
                 self._add_module(name or value.__globals__.get("__package__"))
 

@@ -3,7 +3,6 @@
 import ast
 import functools
 import inspect
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,10 +14,7 @@ from intertie.functions.sources import MUTATORS, is_local
 
 OWN_MODULE = "<globals>"
 """The name of the module that the code is in, as reached by `globals()`."""
-_ASSIGNMENT = re.compile(
-    r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(?!__dict__)(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
-)
-"""A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+_REMOTE_DECORATORS = {"function", "cls"}
 _MERGES = {"update", "merge_from_file", "merge_from_list", "merge_with", "merge_with_dotlist"}
 """The methods that apply settings to a `dict`, or to a configuration of yacs or OmegaConf."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
@@ -41,6 +37,19 @@ class NameWrite:
 
 
 @dataclass(frozen=True, slots=True)
+class NameAssignment:
+    """A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`.
+
+    Attributes:
+        inside: The names of the definitions around it.
+    """
+
+    owner: str
+    attribute: str
+    inside: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True)
 class NameCall:
     """A call of a dotted name. An argument that is no dotted name is ""."""
 
@@ -54,11 +63,11 @@ class NameUses:
     """What a function, a file or a notebook's cell does with names.
 
     Attributes:
-        assignments: Owners and attributes, also in the functions that it only defines.
+        assignments: Also those in the functions that it only defines, which may be callbacks.
         aliases: Pairs such as `model` and `config.model`, for `model = config.model`.
     """
 
-    assignments: list[tuple[str, str]]
+    assignments: list[NameAssignment]
     writes: set[NameWrite]
     aliases: list[tuple[str, str]]
     rebound_globals: set[str]
@@ -105,7 +114,7 @@ def parse_statements(source: str, *, is_function: bool) -> NameUses:
     writes = (_write(node, is_setter=node in given) for node in nodes)
     imports = [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
     return NameUses(
-        assignments=_ASSIGNMENT.findall(source),
+        assignments=list(_assignments(statements)),
         writes={write for write in writes if write and write.owner},
         aliases=[(to.id, name) for to, name in copies if isinstance(to, ast.Name)],
         rebound_globals=declared & stored,
@@ -122,6 +131,28 @@ def _without_definitions(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
         if not isinstance(node, _DEFINITIONS):
             yield node
             pending.extend(ast.iter_child_nodes(node))
+
+
+def _assignments(statements: Iterable[ast.AST]) -> Iterator[NameAssignment]:
+    """Yield the assignments to public attributes, except in definitions that are marked remote."""
+    pending = [(statement, frozenset[str]()) for statement in statements]
+    while pending:
+        node, inside = pending.pop()
+        if isinstance(node, _DEFINITIONS):
+            if any(map(_is_remote_decorator, node.decorator_list)):
+                continue
+            inside |= {node.name}
+        match node:
+            case ast.Attribute(owner, name, ast.Store()) | ast.Subscript(
+                ast.Attribute(owner, name), _, ast.Store()
+            ) if not name.startswith("_"):
+                yield NameAssignment(_dotted(owner), name, inside)
+        pending += [(child, inside) for child in ast.iter_child_nodes(node)]
+
+
+def _is_remote_decorator(node: ast.expr) -> bool:
+    name = _dotted(node.func if isinstance(node, ast.Call) else node)
+    return name.rpartition(".")[2] in _REMOTE_DECORATORS
 
 
 def _call(node: ast.Call) -> NameCall:

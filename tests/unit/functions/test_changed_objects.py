@@ -154,3 +154,59 @@ def test_a_variable_that_is_changed_without_its_name_is_an_error(
 ) -> None:
     call_after(change, tmp_path)
     assert f"than your process for settings.{name}. " in python(tmp_path, "-c", WORKER)
+
+
+HOST = """
+import os, sqlite3
+PID = _PID = os.getpid()
+SCALE = 1 / 2
+CONNECTION = sqlite3.connect(":memory:")
+"""
+HOST_SCRIPT = """
+import os, pathlib, sqlite3, host, intertie
+from intertie.functions.shipping import Shipment
+
+def values(): return host.PID == host._PID == os.getpid(), host.SCALE
+state = values
+{code}
+pathlib.Path("call").write_bytes(Shipment().define(state, "f"))
+"""
+
+
+def state_on_worker(code: str, directory: Path) -> str:
+    (directory / "host.py").write_text(HOST)
+    (directory / "script.py").write_text(HOST_SCRIPT.format(code=code))
+    assert not python(directory, "script.py")
+    return python(directory, "-c", WORKER).strip()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "# old: host.PID = 0",
+        "usage = '''\nhost.PID = 0\n'''",
+        "if not os.getpid(): host._PID = 0",
+        "@intertie.function(cpu=1)\ndef other(): host.PID = 0",
+        "@intertie.cls\nclass Other:\n    def reset(self): host.PID = 0",
+        "def state():\n    host.CONNECTION = sqlite3.connect('a')\n    return values()",
+        "def reset(): host.PID = 0\ndef state(): return values() or reset()",
+    ],
+)
+def test_what_the_caller_does_not_run_leaves_a_worker_its_own_value(
+    code: str, tmp_path: Path
+) -> None:
+    assert state_on_worker(code, tmp_path) == "(True, 0.5)"
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "def set_up(): host.SCALE = 2\n[set_up][0]()",
+        "def set_up(): _, host.SCALE = 1, 2\n[set_up][0]()",
+        "def set_up(): host.SCALE = 2\nset_up()\ndef state(): return values() or set_up()",
+    ],
+)
+def test_a_function_that_the_caller_may_have_run_sets_a_workers_value(
+    code: str, tmp_path: Path
+) -> None:
+    assert state_on_worker(code, tmp_path) == "(True, 2)"
