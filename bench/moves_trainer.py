@@ -54,11 +54,11 @@ def measure_trainer(out: Report) -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         (directory / "train.py").write_text(_LOG_STEPS + program + _LOG_WEIGHTS, encoding="utf-8")
-        subprocess.run([python, "-c", _DOWNLOAD], cwd=directory, check=True, capture_output=True)
+        subprocess.run([python, "-c", _DOWNLOAD], cwd=directory, check=True)
         with two_regions(1, is_bare=True) as regions:
             log = asyncio.run(_move(regions, out, command, directory))
         env = _VARIABLES | {"INTERTIE_CHECKPOINT_DIR": name, "INTERTIE_OUTPUT_DIR": name}
-        subprocess.run(command, cwd=directory, env=env, check=True, capture_output=True)
+        subprocess.run(command, cwd=directory, env=env, check=True, stdout=subprocess.DEVNULL)
         expected = hashlib.sha256((directory / "model/model.safetensors").read_bytes()).hexdigest()
     if f"weights {expected}" not in log:
         raise SystemExit("The move has changed the final weights.")
