@@ -38,9 +38,10 @@ def log_step(self, args, state, control, **_):
 transformers.PrinterCallback.on_step_end = log_step
 """
 _LOG_WEIGHTS = """
-import hashlib
-with open(os.environ["INTERTIE_OUTPUT_DIR"] + "/model/model.safetensors", "rb") as file:
-    print("weights", hashlib.file_digest(file, "sha256").hexdigest())
+if __name__ == "__main__":  # The workers of the data loader import this file too.
+    import hashlib
+    with open(os.environ["INTERTIE_OUTPUT_DIR"] + "/model/model.safetensors", "rb") as file:
+        print("weights", hashlib.file_digest(file, "sha256").hexdigest())
 """
 _VARIABLES = {"MODEL": "base", "OMP_NUM_THREADS": "1", "USER": "task"}
 
