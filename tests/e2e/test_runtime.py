@@ -231,15 +231,16 @@ async def test_common_programs_work(any_user: User, program: str) -> None:
 
 
 LOADER = """
-import signal, sys, time, torch
-def save(*_):
-    time.sleep(1)
-    print("saved")
-    sys.exit()
-signal.signal(signal.SIGTERM, save)
-for batch in torch.utils.data.DataLoader(torch.arange(1000), num_workers=2):
+import signal, threading, torch
+stopping = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+batches = iter(torch.utils.data.DataLoader(torch.arange(1000), num_workers=2))
+while not stopping.wait(1):
+    next(batches)
     print("threads", torch.get_num_threads())
-    time.sleep(1)
+for _ in range(20):  # A step with gradient accumulation needs more than the prefetched batches.
+    next(batches)
+print("saved")
 """
 ALL_REDUCE = """
 import torch, torch.distributed as dist

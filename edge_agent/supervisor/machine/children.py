@@ -40,6 +40,7 @@ from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
 from edge_agent.supervisor.machine.sharing_helper import SharingHelper
+from edge_agent.supervisor.machine.spared import is_spared, only_serves
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
 from edge_agent.supervisor.report import StartFailure, Usage
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, StartSpec
@@ -55,12 +56,6 @@ _MEMORY_REST_FACTOR: Final = 30
 _HEARTBEAT_INTERVAL_NS: Final = 1_000_000_000
 _INTERFACES: Final = (b"tap0", b"eth0")
 """Those that count as egress. The interface between the ranks of a gang has another name."""
-_DATA_LOADER: Final = "pt_data_worker"
-_FILTERS: Final = ("tee", "cat", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "ts", "gzip")
-"""They exit when their input ends. `tail` is absent because `tail -f` never does."""
-_HELPERS: Final = (_DATA_LOADER, *_FILTERS)
-"""Names of processes that get no SIGTERM, because their death would abort the program that is
-saving its state: PyTorch raises when a DataLoader worker is killed, and `| tee` breaks the pipe."""
 
 
 class RunProcess:
@@ -556,22 +551,23 @@ class Children:
             os.kill(child_run.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: PlacementKey) -> None:
-        """Send the stop signal once to each process of the run, in any session, except helpers."""
+        """Send the stop signal once to each process of the run that is not spared."""
         child_run = self._runs[key]
         number = child_run.stop_signal
         procs = self._task_processes(child_run)
-        grouped = {proc.name for proc in procs if proc.pgid == child_run.pid}
-        if grouped and grouped.isdisjoint(_HELPERS):
+        spared = {proc for proc in procs if proc.pid != child_run.pid and is_spared(proc)}
+        grouped = {proc for proc in procs if proc.pgid == child_run.pid}
+        if grouped and grouped.isdisjoint(spared):
             procfs.send_group(child_run.pid, number)  # also reaches a child forked just now
             procs = [proc for proc in procs if proc.pgid != child_run.pid]
         for proc in procs:
-            if proc.name not in _HELPERS or proc.pid == child_run.pid:
+            if proc not in spared:
                 procfs.send(proc, number)
 
     def poll(self, key: PlacementKey) -> Polled:
         """Check whether a process remains that may still be writing."""
         child_run = self._runs[key]
-        is_busy = any(proc.name != _DATA_LOADER for proc in self._task_processes(child_run))
+        is_busy = not all(map(only_serves, self._task_processes(child_run)))
         if not is_busy and child_run.sharing is not None:
             child_run.sharing.on_idle()
             is_busy = child_run.sharing.pid is not None

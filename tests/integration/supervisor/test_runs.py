@@ -61,6 +61,48 @@ def test_task_ignoring_sigterm_is_killed_after_grace(harness: SupervisorHarness)
     assert (ended.by, ended.signal) == ("STOP", signal.SIGKILL)
 
 
+WITH_FORK_SERVER = """
+import multiprocessing, signal, sys
+signal.signal(signal.SIGTERM, {handler})
+child = multiprocessing.get_context("forkserver").Process(target=exec, args=({child!r}, {{}}))
+child.start()
+child.join()
+sys.exit(child.exitcode)
+"""
+SAVING_CHILD = """
+import os, signal, sys, time
+signal.signal(signal.SIGTERM, lambda *_: (time.sleep(0.5), sys.exit(7)))
+os.write(1, b"ready\\n")
+time.sleep(600)
+"""
+LOADING_CHILD = """
+import os, pathlib, time
+pathlib.Path("/proc/self/comm").write_text("pt_data_worker")
+os.write(1, b"ready\\n")
+time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize(
+    ("handler", "child", "expected"),
+    [
+        ("signal.SIG_DFL", LOADING_CHILD, (None, signal.SIGTERM)),
+        ("lambda *_: None", SAVING_CHILD, (7, None)),
+    ],
+    ids=["does not use up the grace period", "lives while its children save"],
+)
+def test_the_fork_server_of_a_stopped_task(
+    harness: SupervisorHarness, handler: str, child: str, expected: tuple[int | None, int | None]
+) -> None:
+    client = harness.up()
+    spec = harness.python(WITH_FORK_SERVER.format(handler=handler, child=child))
+    client.start(spec)
+    harness.wait_output(spec, b"ready\n")
+    client.stop(spec.run, spec.token, grace_ms=600_000)
+    ended = client.ended(spec.run)
+    assert (ended.code, ended.signal) == expected
+
+
 def test_notice_signal_precedes_sigterm(
     harness: SupervisorHarness,
 ) -> None:
