@@ -16,7 +16,7 @@ def check_workspace(cluster: RealCluster, name: str, tmp_path: Path) -> None:
     """Files survive a lack of memory and a stop, with Debian's own Dropbear and BusyBox."""
 
     def intertie(*arguments: str) -> str:
-        result = cluster.cli(*arguments)
+        result = cluster.cli(*arguments, timeout_s=TIMEOUT_S)
         assert result.returncode == 0, result.stderr
         return result.stdout
 
