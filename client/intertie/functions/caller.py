@@ -73,7 +73,7 @@ class _Code:
 
 
 class CallerAssignments:
-    """Collects the assignments over all calls. Several threads may use it.
+    """Records which variables of local modules the caller assigns. Several threads may use it.
 
     Args:
         sent_functions: The names of the functions that are pickled for workers. Their assignments

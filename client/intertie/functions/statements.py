@@ -134,7 +134,7 @@ def _without_definitions(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
 
 
 def _assignments(statements: Iterable[ast.AST]) -> Iterator[NameAssignment]:
-    """Yield the assignments to public attributes, except in definitions that are marked remote."""
+    """Yield the assignments to public attributes, except under `@function` or `@cls`."""
     pending = [(statement, frozenset[str]()) for statement in statements]
     while pending:
         node, inside = pending.pop()

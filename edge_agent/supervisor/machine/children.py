@@ -551,7 +551,7 @@ class Children:
             os.kill(child_run.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: PlacementKey) -> None:
-        """Send the stop signal once to each process of the run that is not spared."""
+        """Send the stop signal once to each process of the run, except those of `is_spared`."""
         child_run = self._runs[key]
         number = child_run.stop_signal
         procs = self._task_processes(child_run)

@@ -11,12 +11,12 @@ from edge_agent.supervisor.machine import procfs
 
 _DATA_LOADER: Final = "pt_data_worker"
 _FILTERS: Final = ("tee", "cat", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "ts", "gzip")
-"""They exit when their input ends. `tail` is absent because `tail -f` never does."""
+"""Programs that exit when their input pipe closes. `tail -f` does not, so it is not listed."""
 _MULTIPROCESSING_SERVERS: Final = (
     b"from multiprocessing.forkserver import main;",
     b"from multiprocessing.resource_tracker import main;",
 )
-"""Parts of their command lines. The fork server's children have its command line too."""
+"""Text in the command lines of these servers. `Proc.executed` tells a server from its forks."""
 
 
 def is_spared(proc: procfs.Proc) -> bool:
