@@ -218,6 +218,7 @@ class Application(BaseApplication):
                 await part.stop()
         for sweeper in self._sweepers:
             await sweeper.stop()
+        await self._eraser.wait_until_idle()
         if self._policies is not None:
             await self._policies.close()
             self._policies = None

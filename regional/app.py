@@ -226,6 +226,8 @@ class Application(BaseApplication):
         ):
             if part is not None:
                 await part.stop()
+        if self._access is not None:
+            await self._access.deleter.eraser.wait_until_idle()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
         for closing in (self._imports, *memberships, self._store):

@@ -50,6 +50,10 @@ class RowEraser:
             await loop.run_in_executor(self._thread, self._erase_leftovers, self._path)
         return 0  # SQLite does not count them.
 
+    async def wait_until_idle(self) -> None:
+        """Wait for the pass in progress. It keeps the store open even if its caller is canceled."""
+        await asyncio.get_running_loop().run_in_executor(self._thread, lambda: None)
+
     def _erase_leftovers(self, path: Path) -> None:
         with translate_errors(str(path)):
             self._has_leftovers = not SqliteDatabase(path).truncate_wal(attempts=1, wait_ms=0)

@@ -32,6 +32,7 @@ from tests.support.federation_harness import (
     refusal_of,
     wait_for_state,
 )
+from tests.support.slow_erasure import SlowErasure, open_stores
 from tests.support.waiting import eventually
 
 ADMIN = "admin/root"
@@ -159,3 +160,14 @@ async def test_planned_stop_extends_leases(replica: Application, eu: FakeRegion)
         )
 
     await eventually(longer, what="a lease of twice its length")
+
+
+async def test_a_stopped_replica_has_closed_its_store(
+    harness: FederationHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    erasure = SlowErasure(monkeypatch)
+    replica = await harness.start()
+    await erasure.started()
+    assert open_stores(harness.state)
+    await replica.stop()
+    assert not open_stores(harness.state)

@@ -18,6 +18,7 @@ from serverlib.telemetry.metrics import ALARMS
 from serverlib.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL
 from tests.support.regional_harness import RegionHarness, publisher_of
+from tests.support.slow_erasure import SlowErasure, open_stores
 from tests.support.waiting import consistently, eventually
 
 HELLO = AgentHello(
@@ -184,3 +185,14 @@ async def test_a_log_that_becomes_ready_during_the_stop_opens_no_session(
     monkeypatch.setattr(publisher, "stop", become_ready_and_stop)
     await application.stop()
     assert not [task for task in asyncio.all_tasks() if "federation session" in task.get_name()]
+
+
+async def test_a_stopped_scheduler_has_closed_its_store(
+    harness: RegionHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    erasure = SlowErasure(monkeypatch)
+    application = await harness.start()
+    await erasure.started()
+    assert open_stores(harness.state)
+    await application.stop()
+    assert not open_stores(harness.state)
