@@ -35,6 +35,7 @@ from intertie.functions.module_objects import (
 from intertie.functions.sources import is_local
 from intertie.functions.statements import (
     OWN_MODULE,
+    Definition,
     NameCall,
     NameUses,
     NameWrite,
@@ -76,11 +77,11 @@ class CallerAssignments:
     """Records which variables of local modules the caller assigns. Several threads may use it.
 
     Args:
-        sent_functions: The names of the functions that are pickled for workers. Their assignments
-            count only if the caller's code calls them too.
+        sent_functions: The functions that are pickled for workers. Their assignments count
+            only if the caller's code calls them too.
     """
 
-    def __init__(self, sent_functions: set[str]) -> None:
+    def __init__(self, sent_functions: set[Definition]) -> None:
         self._sent_functions = sent_functions
         self._found = defaultdict[str, AssignedVariables](AssignedVariables)
         self._followed: set[object] = set()

@@ -35,6 +35,7 @@ from intertie.functions.sources import (
     log,
     worker_path,
 )
+from intertie.functions.statements import Definition
 from intertie.model.texts import abbreviated
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
@@ -90,8 +91,8 @@ class Shipment:
         self._scanned: set[str] = set()
         self._specs: dict[str, object] = {}
         self._modules: dict[str, ModuleAssignments] = {}
-        self._function_names: set[str] = set()
-        self._caller = CallerAssignments(self._function_names)
+        self._functions: set[Definition] = set()
+        self._caller = CallerAssignments(self._functions)
         self._defined: Collection[str] = ()
         """The modules whose variables the last definition has."""
         self._lock = threading.Lock()
@@ -203,7 +204,7 @@ class Shipment:
             self._add_module(_module_name(value))
         elif isinstance(value, FunctionType):
             self._filenames.add(value.__code__.co_filename)
-            self._function_names.add(value.__code__.co_name)
+            self._functions.add((value.__code__.co_name, value.__code__.co_firstlineno))
             for name in imports(value.__code__):
                 self._add_module(name or value.__globals__.get("__package__"))
 

@@ -14,10 +14,14 @@ from intertie.functions.sources import MUTATORS, is_local
 
 OWN_MODULE = "<globals>"
 """The name of the module that the code is in, as reached by `globals()`."""
-_REMOTE_DECORATORS = {"function", "cls"}
+_REMOTE_DECORATORS = {"function", "cls", "intertie.function", "intertie.cls"}
 _MERGES = {"update", "merge_from_file", "merge_from_list", "merge_with", "merge_with_dotlist"}
 """The methods that apply settings to a `dict`, or to a configuration of yacs or OmegaConf."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+Definition = tuple[str, int]
+"""The name of a function and its first line, which is that of its first decorator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +45,12 @@ class NameAssignment:
     """A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`.
 
     Attributes:
-        inside: The names of the definitions around it.
+        inside: The definitions around it.
     """
 
     owner: str
     attribute: str
-    inside: frozenset[str]
+    inside: frozenset[Definition]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,18 +89,20 @@ def _read(code: CodeType, filename: str, *, in_script: bool) -> NameUses | None:
     """Code objects of different files can be equal, so the file is part of the key."""
     if in_script or is_local(filename):
         with suppress(OSError, SyntaxError, TokenError):  # The file has changed since.
-            return parse_statements(inspect.getsource(code), is_function=code.co_name != "<module>")
+            lines, first_line = inspect.getsourcelines(code)
+            is_function = code.co_name != "<module>"
+            return parse_statements("".join(lines), max(first_line, 1), is_function=is_function)
     return None
 
 
 @functools.lru_cache(maxsize=4_096)
-def parse_statements(source: str, *, is_function: bool) -> NameUses:
+def parse_statements(source: str, first_line: int = 1, *, is_function: bool) -> NameUses:
     """Read the statements of a file or a cell, or those inside a function's definition."""
     statements: list[ast.stmt] = []
     with suppress(SyntaxError):  # A cell with a mistake, or the lines of a lambda.
         indented = source.startswith((" ", "\t"))
         tree: Any = ast.parse(f"if True:\n{source}").body[0] if indented else ast.parse(source)
-        statements = tree.body
+        statements = ast.increment_lineno(tree, first_line - (2 if indented else 1)).body
     parameters: set[str] = set()
     if is_function and statements and isinstance(statements[0], _DEFINITIONS):
         parameters = {node.arg for node in ast.walk(statements[0]) if isinstance(node, ast.arg)}
@@ -135,13 +141,14 @@ def _without_definitions(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
 
 def _assignments(statements: Iterable[ast.AST]) -> Iterator[NameAssignment]:
     """Yield the assignments to public attributes, except under `@function` or `@cls`."""
-    pending = [(statement, frozenset[str]()) for statement in statements]
+    pending = [(statement, frozenset[Definition]()) for statement in statements]
     while pending:
         node, inside = pending.pop()
         if isinstance(node, _DEFINITIONS):
             if any(map(_is_remote_decorator, node.decorator_list)):
                 continue
-            inside |= {node.name}
+            first = node.decorator_list[0] if node.decorator_list else node
+            inside |= {(node.name, first.lineno)}
         match node:
             case ast.Attribute(owner, name, ast.Store()) | ast.Subscript(
                 ast.Attribute(owner, name), _, ast.Store()
@@ -151,8 +158,7 @@ def _assignments(statements: Iterable[ast.AST]) -> Iterator[NameAssignment]:
 
 
 def _is_remote_decorator(node: ast.expr) -> bool:
-    name = _dotted(node.func if isinstance(node, ast.Call) else node)
-    return name.rpartition(".")[2] in _REMOTE_DECORATORS
+    return _dotted(node.func if isinstance(node, ast.Call) else node) in _REMOTE_DECORATORS
 
 
 def _call(node: ast.Call) -> NameCall:

@@ -190,6 +190,11 @@ def state_on_worker(code: str, directory: Path) -> str:
         "@intertie.cls\nclass Other:\n    def reset(self): host.PID = 0",
         "def state():\n    host.CONNECTION = sqlite3.connect('a')\n    return values()",
         "def reset(): host.PID = 0\ndef state(): return values() or reset()",
+        "@(lambda f: f)\ndef state():\n    if not os.getpid(): host.PID = 0\n    return values()",
+        (
+            "class A:\n    def make(self):\n        def reset(): host.PID = 0\n"
+            "        return lambda: values() or reset()\nstate = A.make(None)"
+        ),
     ],
 )
 def test_what_the_caller_does_not_run_leaves_a_worker_its_own_value(
@@ -204,6 +209,12 @@ def test_what_the_caller_does_not_run_leaves_a_worker_its_own_value(
         "def set_up(): host.SCALE = 2\n[set_up][0]()",
         "def set_up(): _, host.SCALE = 1, 2\n[set_up][0]()",
         "def set_up(): host.SCALE = 2\nset_up()\ndef state(): return values() or set_up()",
+        (
+            "class A:\n    def __init__(self): host.SCALE = 2\n[A][0]()\n"
+            "class B:\n    def __init__(self): pass\ndef state(): return B() and values()"
+        ),
+        "def state(): host.SCALE = 2\n[state][0]()\ndef state(): return values()",
+        "class tf: function = lambda f: f\n@tf.function\ndef run(): host.SCALE = 2\n[run][0]()",
     ],
 )
 def test_a_function_that_the_caller_may_have_run_sets_a_workers_value(
