@@ -51,7 +51,7 @@ class RowEraser:
         return 0  # SQLite does not count them.
 
     async def wait_until_idle(self) -> None:
-        """Wait for the pass in progress. It keeps the store open even if its caller is canceled."""
+        """Wait for the thread. A pass keeps the store open even if its caller is canceled."""
         await asyncio.get_running_loop().run_in_executor(self._thread, lambda: None)
 
     def _erase_leftovers(self, path: Path) -> None:

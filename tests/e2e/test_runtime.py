@@ -230,8 +230,12 @@ async def test_common_programs_work(any_user: User, program: str) -> None:
     await output(any_user, shell(PROGRAMS[program]))
 
 
+TORCHRUN = Path(ML_PYTHON).with_name("torchrun")
+FORK = "torch.multiprocessing.set_start_method('fork')"
+SHARE_FILES = "torch.multiprocessing.set_sharing_strategy('file_system')"
 LOADER = """
-import signal, threading, torch
+import os, signal, threading, torch
+exec(os.environ["SETUP"])
 stopping = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stopping.set())
 batches = iter(torch.utils.data.DataLoader(torch.arange(1000), num_workers=2))
@@ -255,8 +259,19 @@ dist.destroy_process_group()
 @each_privilege
 @pytest.mark.heavy
 @needs_torch
-async def test_a_training_loop_with_data_loader_workers_runs_and_saves(any_user: User) -> None:
-    task = await any_user.create(shell(f'{ML_PYTHON} -c "$CODE"; echo done', 1024, CODE=LOADER))
+@pytest.mark.parametrize(
+    ("launch", "setup"),
+    [
+        (f'{ML_PYTHON} -c "$CODE"; echo done', ""),
+        (f'{ML_PYTHON} -c "$CODE"; echo done', f"{FORK}; {SHARE_FILES}"),
+        (f'exec {TORCHRUN} --no-python {ML_PYTHON} -uc "$CODE"', FORK),
+    ],
+    ids=["python", "shared files", "torchrun"],
+)
+async def test_a_training_loop_with_data_loader_workers_runs_and_saves(
+    any_user: User, launch: str, setup: str
+) -> None:
+    task = await any_user.create(shell(launch, 1024, CODE=LOADER, SETUP=setup))
     await any_user.wait_for_log(task, b"threads 1\n" * 2, within_s=240)
     assert b"saved" in await cancel(any_user, task)
 
@@ -268,7 +283,7 @@ async def test_a_training_loop_with_data_loader_workers_runs_and_saves(any_user:
 async def test_torchrun_needs_no_options(
     any_cluster: RestrictedCluster, any_user: User, nodes: int
 ) -> None:
-    script = f'echo "$CODE" > train.py; {Path(ML_PYTHON).with_name("torchrun")} train.py'
+    script = f'echo "$CODE" > train.py; {TORCHRUN} train.py'
     spec = shell(script, 1024, CODE=ALL_REDUCE, PET_NPROC_PER_NODE=str(2 // nodes))
     cannot_share = nodes > 1 and any_cluster.mode == "no-sandbox"
     gang = Gang(nodes=nodes, shared=() if cannot_share else None)

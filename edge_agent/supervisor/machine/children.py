@@ -40,7 +40,7 @@ from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
 from edge_agent.supervisor.machine.sharing_helper import SharingHelper
-from edge_agent.supervisor.machine.spared import is_spared, only_serves
+from edge_agent.supervisor.machine.spared import is_library_helper, spared_processes
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
 from edge_agent.supervisor.report import StartFailure, Usage
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, StartSpec
@@ -551,11 +551,11 @@ class Children:
             os.kill(child_run.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: PlacementKey) -> None:
-        """Send the stop signal once to each process of the run, except those of `is_spared`."""
+        """Send the stop signal once to each process of the run, except `spared_processes`."""
         child_run = self._runs[key]
         number = child_run.stop_signal
         procs = self._task_processes(child_run)
-        spared = {proc for proc in procs if proc.pid != child_run.pid and is_spared(proc)}
+        spared = spared_processes(procs, child_run.pid)
         grouped = {proc for proc in procs if proc.pgid == child_run.pid}
         if grouped and grouped.isdisjoint(spared):
             procfs.send_group(child_run.pid, number)  # also reaches a child forked just now
@@ -567,7 +567,7 @@ class Children:
     def poll(self, key: PlacementKey) -> Polled:
         """Check whether a process remains that may still be writing."""
         child_run = self._runs[key]
-        is_busy = not all(map(only_serves, self._task_processes(child_run)))
+        is_busy = not all(map(is_library_helper, self._task_processes(child_run)))
         if not is_busy and child_run.sharing is not None:
             child_run.sharing.on_idle()
             is_busy = child_run.sharing.pid is not None

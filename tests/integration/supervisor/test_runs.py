@@ -103,6 +103,33 @@ def test_the_fork_server_of_a_stopped_task(
     assert (ended.code, ended.signal) == expected
 
 
+TORCHRUN = """
+import os, pathlib, subprocess, sys, time
+pathlib.Path("/proc/self/comm").write_text("pt_elastic")
+{body}
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (f"sys.exit(subprocess.call([sys.executable, '-c', {SAVING_CHILD!r}]))", (7, None)),
+        ("print('ready', flush=True); time.sleep(600)", (None, signal.SIGTERM)),
+    ],
+    ids=["with a rank", "without a rank"],
+)
+def test_torchrun_gets_the_stop_signal_only_without_ranks(
+    harness: SupervisorHarness, body: str, expected: tuple[int | None, int | None]
+) -> None:
+    client = harness.up()
+    spec = harness.python(TORCHRUN.format(body=body))
+    client.start(spec)
+    harness.wait_output(spec, b"ready\n")
+    client.stop(spec.run, spec.token, grace_ms=600_000)
+    ended = client.ended(spec.run)
+    assert (ended.by, ended.code, ended.signal) == ("STOP", *expected)
+
+
 def test_notice_signal_precedes_sigterm(
     harness: SupervisorHarness,
 ) -> None:
