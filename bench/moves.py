@@ -16,6 +16,8 @@ import argparse
 import asyncio
 import os
 import statistics
+import subprocess
+import sys
 import tempfile
 from bisect import bisect
 from collections import defaultdict
@@ -347,6 +349,21 @@ def _needs(part: str, *, is_bare: bool) -> tuple[str, ...]:
     return regions if is_bare or part == "large" else (*regions, "torch", "torch wheel")
 
 
+def _measure_group(out: Report, parts: list[str], scale: float, *, is_bare: bool) -> None:
+    match parts:
+        case ["trainer"]:
+            measure_trainer(out)
+        case ["rclone"]:
+            measure_rclone(out, round(CHECKPOINT_MIB * scale))
+        case ["links"]:
+            measure_links(out, scale)
+        case ["link"]:
+            measure_link(out)
+        case _:
+            with two_regions(scale, is_bare=is_bare or parts == ["large"]) as regions:
+                asyncio.run(_measure(regions, out, parts, scale))
+
+
 def main() -> None:
     """Measure the chosen parts."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -363,22 +380,15 @@ def main() -> None:
     )
     options = parser.parse_args()
     require(*(need for part in options.only for need in _needs(part, is_bare=options.bare)))
-    out = Report("moves", options.output == "json")
-    mib = round(CHECKPOINT_MIB * options.scale)
-    if PARTS.keys() & options.only:
-        for shared in FEDERATIONS:
-            if parts := [name for name in shared if name in options.only]:
-                is_bare = options.bare or parts == ["large"]
-                with two_regions(options.scale, is_bare=is_bare) as regions:
-                    asyncio.run(_measure(regions, out, parts, options.scale))
-    if "trainer" in options.only:
-        measure_trainer(out)
-    if "rclone" in options.only:
-        measure_rclone(out, mib)
-    if "links" in options.only:
-        measure_links(out, options.scale)
-    if "link" in options.only:
-        measure_link(out)
+    groups = [*FEDERATIONS, ("trainer",), ("rclone",), ("links",), ("link",)]
+    chosen = [parts for group in groups if (parts := [p for p in group if p in options.only])]
+    if len(chosen) == 1:
+        out = Report("moves", options.output == "json")
+        _measure_group(out, chosen[0], options.scale, is_bare=options.bare)
+        return
+    # Each needs a process, because gRPC's threads stay in the network namespace of their first use.
+    for parts in chosen:
+        subprocess.run([sys.executable, *sys.orig_argv[1:], "--only", *parts], check=True)
 
 
 if __name__ == "__main__":
