@@ -230,7 +230,7 @@ async def test_common_programs_work(any_user: User, program: str) -> None:
     await output(any_user, shell(PROGRAMS[program]))
 
 
-TORCHRUN = Path(ML_PYTHON).with_name("torchrun")
+TORCHRUN = Path(ML_PYTHON).parent / "torchrun"
 FORK = "torch.multiprocessing.set_start_method('fork')"
 SHARE_FILES = "torch.multiprocessing.set_sharing_strategy('file_system')"
 LOADER = """
