@@ -58,7 +58,8 @@ class TestWithNativeArithmetic:
     """Boots the same disk image in User-mode Linux, because the demo takes hours under QEMU."""
 
     @pytest.fixture(scope="class")
-    def guest(self) -> Iterator[Guest]:
+    @classmethod
+    def guest(cls) -> Iterator[Guest]:
         yield from running_guest(user_mode=True)
 
     @pytest.mark.timeout(0)  # `Terminal.run` has the timeout, which depends on the guest.

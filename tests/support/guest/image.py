@@ -30,7 +30,7 @@ VENV = "/opt/intertie"
 SITE_PACKAGES = f"{VENV}/lib/python{PYTHON_VERSION}/site-packages"
 DEFAULT_MIRROR = "http://deb.debian.org/debian"
 CONSTRAINTS = ROOT / "tools" / "constraints.txt"
-FORMAT = 1
+FORMAT = 2
 """Increase it when a change of this module must replace existing images."""
 
 COMMON_FILES = {
@@ -250,6 +250,8 @@ def _mirror() -> str:
 
 def _install_python_packages(image: Image) -> None:
     add_python(image.root, PYTHON_PREFIX)
+    # The copy has new file times, and an ordinary user cannot replace its stale bytecode.
+    compile_bytecode(image.root / PYTHON_PREFIX[1:] / "lib" / f"python{PYTHON_VERSION}")
     programs = image.root / VENV[1:] / "bin"
     programs.mkdir(parents=True)
     settings = f"home = {PYTHON_PREFIX}/bin\ninclude-system-site-packages = false\n"
